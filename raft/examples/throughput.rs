@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use trierarch_raft::{Cause, Member, MemberRole, Op, Store, StoreConfig, Txn, TxnId};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -27,7 +27,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         } else {
             let peer_address = store.peer_address().to_string();
             let first: &Store = stores.first().ok_or("the first member is open")?;
-            first.add_member(Member { id, peer_address, api_address: String::new(), role: MemberRole::Voter }, PATIENCE).await?;
+            first.add_member(Member { id, peer_address, api_address: String::new(), role: MemberRole::Voter }, TIMEOUT).await?;
         }
         stores.push(store);
     }
@@ -64,7 +64,7 @@ async fn measure(store: &Store, through: &str, in_flight: u64, seconds: u64, val
                         terms: Vec::new(),
                     };
                     let txn = Txn { id: TxnId::random(), guards: Vec::new(), ops: vec![op], cause: Cause::default() };
-                    store.txn(txn, PATIENCE).await?;
+                    store.txn(txn, TIMEOUT).await?;
                     done.fetch_add(1, Ordering::Relaxed);
                     number += 1;
                 }

@@ -14,8 +14,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::{NodeId, Revision, Term};
 use crate::records;
-use crate::snapshot::SnapshotFiles;
-use crate::state_db::StateDb;
+use crate::state::db::StateDb;
+use crate::state::snapshot::SnapshotFiles;
 
 /// How every backup begins.
 const MAGIC: &[u8; 16] = b"trierarch backup";

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::shared;
+use crate::shared_bytes;
 
 /// A position in the history of the whole store; every committed transaction gets the next one. Starts at 1; 0 means "none".
 pub type Revision = u64;
@@ -70,7 +70,7 @@ pub enum Op {
         /// Which key.
         key: Key,
         /// Opaque value, stored as it is.
-        #[serde(deserialize_with = "shared::large_value")]
+        #[serde(deserialize_with = "shared_bytes::large_value")]
         value: Bytes,
         /// Opaque to the store: where the writer's reader splices the revision into `value`.
         split: u32,

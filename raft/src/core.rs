@@ -11,36 +11,37 @@ use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::clock;
 use crate::command::{Command, Durability, NodeId, Outcome, Txn};
-use crate::doubt::{Doubt, Suffrage};
-use crate::experiment::control::PAUSED;
+use crate::config::StoreConfig;
+use crate::election::idle_heartbeat::{Activity, Written};
+use crate::election::log_trust::VotingRight;
+use crate::experiment::PAUSED;
 use crate::experiment::faults::Faults;
-use crate::log_store::LogHandle;
-use crate::lull::{self, Activity, Written};
+use crate::log::LogHandle;
 use crate::network::callers::Callers;
 use crate::network::client::{CallError, Peers};
 use crate::network::messages::{Request, Response};
-use crate::quorum;
-use crate::raft_types::{Metrics, Payload, Raft};
+use crate::raft_types::{Metrics, Payload};
 use crate::records;
-use crate::seat::Seat;
-use crate::state_machine::Shared;
-use crate::store::{Committed, Leadership, StoreConfig, StoreError};
+use crate::records::Doubt;
+use crate::runtime::clock;
+use crate::runtime::raft_core::{Raft, RaftCore};
+use crate::state::shared::Shared;
+use crate::types::{Committed, Leadership, StoreError};
 
 /// How long to wait for news of a leader before asking again.
 const LEADER_PAUSE: Duration = Duration::from_millis(20);
 
 /// How long a voter may take to answer a question about itself.
-const VOTER_PATIENCE: Duration = Duration::from_millis(500);
+const VOTER_TIMEOUT: Duration = Duration::from_millis(500);
 /// How long one question for the read index may take. A leader that is heard by its peers answers at once.
-const READ_INDEX_PATIENCE: Duration = Duration::from_secs(1);
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// An open member, without the runtime it runs on.
 pub(crate) struct Core {
     pub(crate) config: StoreConfig,
     /// Raft itself.
-    pub(crate) seat: Arc<Seat>,
+    pub(crate) raft_core: Arc<RaftCore>,
     pub(crate) log: LogHandle,
     pub(crate) shared: Arc<Shared>,
     pub(crate) peers: Arc<Peers>,
@@ -61,10 +62,10 @@ pub(crate) struct Core {
     /// What the log may have lost, until the member knows better.
     pub(crate) doubt: parking_lot::Mutex<Option<Doubt>>,
     /// The part in elections that this leaves it.
-    pub(crate) suffrage: parking_lot::Mutex<Suffrage>,
+    pub(crate) voting_right: parking_lot::Mutex<VotingRight>,
     /// When a leader was last heard.
     pub(crate) heard: parking_lot::Mutex<Instant>,
-    /// Told of each heartbeat of a leader.
+    /// Announced of each heartbeat of a leader.
     pub(crate) beat: Notify,
     /// Whether anything was written when the clock was looked after last.
     pub(crate) activity: parking_lot::Mutex<Activity>,
@@ -85,7 +86,7 @@ fn given_up(unclear: bool, why: StoreError) -> StoreError {
     if unclear { StoreError::OutcomeUnknown } else { why }
 }
 
-/// Before the next attempt: none if somebody leads of whom the last one did not know.
+/// Before the next attempt: none if there is a leader of whom the last one did not know.
 async fn pause(leadership: &mut watch::Receiver<Leadership>, asked: Leadership) {
     drop(tokio::time::timeout(LEADER_PAUSE, leadership.wait_for(|now| now.is_news_after(&asked))).await);
 }
@@ -93,7 +94,7 @@ async fn pause(leadership: &mut watch::Receiver<Leadership>, asked: Leadership) 
 impl Core {
     /// Raft, as it is at the moment.
     pub(crate) fn raft(&self) -> Raft {
-        self.seat.raft()
+        self.raft_core.raft()
     }
 
     /// What goes wrong on this member by intent.
@@ -101,7 +102,7 @@ impl Core {
         self.config.environment.faults()
     }
 
-    /// A copy of raft's account of itself.
+    /// A copy of raft's metrics.
     pub(crate) fn metrics(&self) -> Metrics {
         self.raft().metrics().borrow_watched().clone()
     }
@@ -190,7 +191,7 @@ impl Core {
         }
     }
 
-    /// One attempt to get an answer from `leader`; given up when somebody else leads.
+    /// One attempt to get an answer from `leader`; given up when another member leads.
     async fn ask_leader(self: &Arc<Self>, leader: NodeId, request: Request) -> Attempt<Response> {
         if leader == self.config.node_id {
             return Attempt::Done(self.answer_as_leader(request).await);
@@ -217,7 +218,7 @@ impl Core {
         let membership = metrics.membership_config.membership();
         let asked = membership.voter_ids().filter(|id| *id != self.config.node_id).map(|id| async move {
             let address = &membership.get_node(&id)?.peer_address;
-            let answer = tokio::time::timeout(VOTER_PATIENCE, self.peers.call(id, address, request)).await;
+            let answer = tokio::time::timeout(VOTER_TIMEOUT, self.peers.call(id, address, request)).await;
             Some((id, answer.ok()?.ok()?))
         });
         futures::future::join_all(asked).await.into_iter().flatten().collect()
@@ -248,7 +249,7 @@ impl Core {
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Response::NotLeader { maybe_proposed: false },
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Response::NotLeader { maybe_proposed: true },
             Err(RaftError::APIError(other)) => Response::Failed(other.to_string()),
-            // somebody else will lead
+            // another member will lead
             Err(RaftError::Fatal(_)) => Response::NotLeader { maybe_proposed: true },
         }
     }
@@ -306,7 +307,7 @@ impl Core {
         };
         loop {
             // an answer that is lost holds back what waits for it, and all that came later, only so long
-            let question = deadline.min(clock::deadline(READ_INDEX_PATIENCE));
+            let question = deadline.min(clock::deadline(READ_INDEX_TIMEOUT));
             let asked = self.on_leader(question, |_| Request::ReadIndex, interpret).await;
             let over = clock::now() >= question;
             match asked {
@@ -337,13 +338,6 @@ impl Core {
         Written { last: self.log.last(), on_peers }
     }
 
-    /// Whether no candidate has a chance for the sake of a leader that speaks seldom at the moment.
-    pub(crate) fn counts_on_leader(&self) -> bool {
-        let metrics = self.metrics();
-        metrics.current_leader.is_some()
-            && lull::counts_on_leader(quorum::silence(self, &metrics), self.seat.timers(), *self.activity.lock())
-    }
-
     /// A leader has spoken.
     pub(crate) fn hear(&self) {
         *self.heard.lock() = clock::now();
@@ -371,7 +365,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn whoever_knows_the_next_leader_asks_it_at_once() {
+    async fn a_member_that_knows_the_next_leader_asks_it_at_once() {
         let led_by = |term, leader| Leadership { term, leader, established: false };
         let (announced, mut leadership) = watch::channel(led_by(1, Some(1)));
         let mut pauses_after = |asked| pause(&mut leadership, asked).now_or_never().is_none();

@@ -5,7 +5,7 @@
 //! before anything reaches a log.
 //!
 //! How a member lays out its own directory is its own affair: an older layout is taken over when it is opened, and then written in the version
-//! after the one that is exchanged, which an older program refuses to read (`docs/decisions/0009-a-journal-of-entries.md`).
+//! after the one that is exchanged, which an older program refuses to read (`docs/decisions/member-identity.md`).
 
 use serde::{Deserialize, Serialize};
 

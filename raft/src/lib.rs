@@ -3,67 +3,60 @@
 //! It knows nothing of Kubernetes. It refuses to interpret values, to read a clock inside `apply`, and to let any other crate name
 //! an openraft type: everything outside talks to [`Store`].
 //!
-//! Begin with [`command`] (what enters the log), then `apply` (what it does), [`view`] and [`watch`] (what readers see), then [`store`]
+//! Begin with [`command`] (what enters the log), then `state/apply.rs` (what it does), [`view`] and [`watch`] (what readers see), then [`store`]
 //! (the handle).
+//!
+//! * `state/`: the replicated state, on disk and in memory
+//! * `log/`: the journal of entries, and how much of it is kept
+//! * `election/`: who leads, and who takes over
+//! * `replication/`: members, entries on their way to them, linearizable reads
+//! * `network/`: connections between members
+//! * `runtime/`: raft's core, its thread and timers, and the machine
+//!
+//! Nothing below [`store`] imports it: what all parts speak of is in `types.rs`, `config.rs` and [`command`].
+
+pub mod command;
+pub mod store;
+
+mod columns;
+mod config;
+mod core;
+mod damage;
+mod format;
+mod keys;
+mod open;
+mod raft_types;
+mod records;
+mod shared_bytes;
+mod status;
+mod types;
+
+mod election;
+mod log;
+mod network;
+mod replication;
+mod runtime;
+mod state;
 
 pub mod backup;
-pub mod command;
-pub mod environment;
-pub mod experiment;
-pub mod recover;
-pub mod restore;
-pub mod store;
-pub mod untrusted;
-pub mod view;
-pub mod watch;
-
-mod alarm;
-mod apply;
-mod ballot;
-mod clock;
-mod columns;
-mod core;
-mod departed;
 mod disk;
-mod doubt;
-mod drop_signal;
-mod forgetting;
-mod format;
-mod gaps;
-pub mod happenings;
-mod keys;
-mod log_store;
-mod lull;
-mod maintenance;
-mod majority;
-mod members;
-mod network;
-mod open;
-mod own_runtime;
-mod past;
+mod disk_space;
+pub mod events;
+pub mod experiment;
 #[cfg(feature = "planted")]
 pub mod planted;
-mod purging;
-mod quorum;
-mod raft_types;
-mod read_index;
-mod recollect;
-mod records;
-mod reign_check;
-mod seat;
-mod shared;
-mod snapshot;
-mod state_db;
-mod state_machine;
-mod status;
-mod succession;
-mod thrift;
-mod ticking;
-mod told;
-mod urgency;
+pub mod recover;
+pub mod restore;
+pub mod untrusted;
 
 pub use command::{Cause, Durability, Guard, Key, NodeId, Op, Refusal, Revision, Term, Txn, TxnId};
+pub use config::{PeerTls, StoreConfig};
+pub use events as happenings;
 pub use format::Formats;
-pub use store::{Committed, Leadership, Member, MemberRole, OpenError, PeerTls, Status, Store, StoreConfig, StoreError, TXN_BYTES_MAX};
-pub use view::{Record, View};
-pub use watch::{Event, EventKind, WatchError, Watcher};
+pub use runtime::environment;
+pub use state::view::{Record, View};
+pub use state::watch::{Event, EventKind, WatchError, Watcher};
+pub use state::{view, watch};
+pub use status::Status;
+pub use store::Store;
+pub use types::{Committed, Leadership, Member, MemberRole, OpenError, StoreError, TXN_BYTES_MAX};

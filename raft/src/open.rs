@@ -7,29 +7,26 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use tokio::sync::{Notify, oneshot, watch};
 
-use crate::clock;
 use crate::command::NodeId;
+use crate::config::StoreConfig;
 use crate::core::Core;
-use crate::departed;
-use crate::disk;
-use crate::doubt::{Doubt, Suffrage};
-use crate::drop_signal::DropSignal;
-use crate::forgetting;
-use crate::log_store::{LogStore, damage, is_damage};
-use crate::lull::Activity;
-use crate::maintenance;
+use crate::damage::damage;
+use crate::disk_space;
+use crate::election::idle_heartbeat::Activity;
+use crate::election::log_trust::VotingRight;
+use crate::election::{leader_exit, leadership, log_recovery, quorum, tick};
+use crate::log::{LogStore, log_size};
 use crate::network::acquaintances::{Acquaintances, Introduction};
 use crate::network::client::{ClientFactory, Peers};
 use crate::network::server;
-use crate::quorum;
-use crate::raft_types::Raft;
-use crate::recollect;
-use crate::records::LogOwner;
-use crate::seat::{Seat, raft_config};
-use crate::state_db::StateDb;
-use crate::state_machine::StateMachine;
-use crate::store::{Leadership, OpenError, StoreConfig};
-use crate::ticking;
+use crate::records::{Doubt, LogOwner};
+use crate::runtime::clock;
+use crate::runtime::drop_signal::DropSignal;
+use crate::runtime::raft_core::{Raft, RaftCore, raft_config};
+use crate::state::db::StateDb;
+use crate::state::history_compaction;
+use crate::state::state_machine::StateMachine;
+use crate::types::{Leadership, OpenError};
 
 /// What an opened member consists of.
 pub(crate) struct Opened {
@@ -91,7 +88,7 @@ async fn open_member(mut config: StoreConfig) -> Result<Opened, OpenError> {
                 Ok((state, loaded))
             };
             let opened = match open_state() {
-                Err(error) if is_damage(&error) && log_is_complete => {
+                Err(error) if error.is_damage() && log_is_complete => {
                     let aside = data_dir.join(format!("state.damaged.{}", environment.now_unix_ms()));
                     tracing::warn!(path = %aside.display(), %error, "The state is damaged, building it again from the whole log");
                     fs::rename(&state_dir, &aside).map_err(at)?;
@@ -126,10 +123,10 @@ async fn open_member(mut config: StoreConfig) -> Result<Opened, OpenError> {
         .map_err(|error| failed(damage(&error.to_string())))?;
     let (leadership, follow_leadership) = watch::channel(Leadership::default());
     let (no_quorum, follow_no_quorum) = watch::channel(None);
-    let seat = Arc::new(Seat::new(raft, config.timers(), returned, core_applied));
+    let raft_core = Arc::new(RaftCore::new(raft, config.timers(), returned, core_applied));
     let core = Arc::new(Core {
         config,
-        seat: Arc::clone(&seat),
+        raft_core: Arc::clone(&raft_core),
         log: log_handle,
         closing: shared.closing.clone(),
         shared,
@@ -142,7 +139,7 @@ async fn open_member(mut config: StoreConfig) -> Result<Opened, OpenError> {
         read_only: parking_lot::Mutex::default(),
         no_quorum: follow_no_quorum,
         doubt: parking_lot::Mutex::new(doubt),
-        suffrage: parking_lot::Mutex::new(if doubt.is_some() { Suffrage::Abstains } else { Suffrage::Full }),
+        voting_right: parking_lot::Mutex::new(if doubt.is_some() { VotingRight::Abstains } else { VotingRight::Full }),
         heard: parking_lot::Mutex::new(clock::now()),
         beat: Notify::new(),
         activity: parking_lot::Mutex::new(Activity::Quiet),
@@ -156,16 +153,16 @@ async fn open_member(mut config: StoreConfig) -> Result<Opened, OpenError> {
             }
         }
     };
-    tokio::spawn(maintenance::follow_raft(seat, Arc::clone(&core.peers), leadership, no_quorum.clone(), on_failure));
+    tokio::spawn(leadership::follow_raft(raft_core, Arc::clone(&core.peers), leadership, no_quorum.clone(), on_failure));
     tokio::spawn(server::serve(listener, Arc::clone(&core), data_dir.join("snapshots")));
-    tokio::spawn(departed::watch_leader(Arc::clone(&core)));
-    tokio::spawn(ticking::keep_time(Arc::clone(&core)));
-    tokio::spawn(recollect::recollect(Arc::clone(&core)));
+    tokio::spawn(leader_exit::watch_leader(Arc::clone(&core)));
+    tokio::spawn(tick::keep_time(Arc::clone(&core)));
+    tokio::spawn(log_recovery::recollect(Arc::clone(&core)));
     tokio::spawn(Arc::clone(&core).promote_learners());
     tokio::spawn(Arc::clone(&core).keep_own_addresses());
-    tokio::spawn(maintenance::bound_log(Arc::clone(&core)));
-    tokio::spawn(forgetting::bound_history(Arc::clone(&core)));
-    tokio::spawn(disk::watch_disk(Arc::clone(&core)));
+    tokio::spawn(log_size::bound_log(Arc::clone(&core)));
+    tokio::spawn(history_compaction::bound_history(Arc::clone(&core)));
+    tokio::spawn(disk_space::watch_disk(Arc::clone(&core)));
     tokio::spawn(quorum::watch_quorum(Arc::clone(&core), no_quorum));
     Ok(Opened { core, peer_address, databases_closed: vec![log_closed, state_closed] })
 }

@@ -23,7 +23,7 @@ pub enum Bug {
     ApplyTwice,
     /// A new term gives out the revisions that a power cut has taken once more.
     LeaveNoGap,
-    /// A leader answers readers without asking whether it still reigns.
+    /// A leader answers readers without asking whether it still leads.
     TrustReign,
 }
 

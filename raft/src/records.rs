@@ -10,10 +10,9 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use crate::command::{Cause, Key, NodeId, Outcome, Revision, Term, TxnId};
-use crate::doubt::Doubt;
 use crate::format::Formats;
 use crate::raft_types;
-use crate::shared;
+use crate::shared_bytes;
 
 /// The first byte of every record.
 const VERSION: u8 = Formats::OURS.written;
@@ -60,12 +59,12 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> io::Result<T> {
     bincode::DefaultOptions::new().with_limit(RECORD_BYTES_MAX).deserialize(body(bytes)?).map_err(|error| damaged(&error))
 }
 
-/// As [`decode`], but a large value that is most of `bytes` is not copied out of them (see [`shared::large_value`]).
+/// As [`decode`], but a large value that is most of `bytes` is not copied out of them (see [`shared_bytes::large_value`]).
 ///
 /// # Errors
 /// As [`decode`].
 pub(crate) fn decode_shared<T: DeserializeOwned>(bytes: &Bytes) -> io::Result<T> {
-    shared::out_of(bytes, || decode(bytes))
+    shared_bytes::out_of(bytes, || decode(bytes))
 }
 
 /// The greeting in bytes made by [`encode`], by any program: of a newer one, what is known here is taken and the rest left.
@@ -117,6 +116,15 @@ pub(crate) struct RunRecord {
     pub(crate) doubt: Option<Doubt>,
     /// The group has gone on with other entries than it had applied.
     pub(crate) diverged: bool,
+}
+
+/// How much of its log a member may have lost.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) enum Doubt {
+    /// Entries at the end that were never synced: the machine stopped without warning.
+    Tail,
+    /// Everything: the group had gone on with other entries than this member, which started over.
+    Everything,
 }
 
 /// What a log begins with that goes on alone.
@@ -171,7 +179,7 @@ pub(crate) enum PayloadRecord {
     /// A new leader's first entry.
     Blank,
     /// An encoded `Command`.
-    Command(#[serde(deserialize_with = "shared::large_value")] Bytes),
+    Command(#[serde(deserialize_with = "shared_bytes::large_value")] Bytes),
     /// A change of members.
     Membership(MembershipRecord),
 }

@@ -6,12 +6,13 @@ use std::io;
 use std::path::Path;
 
 use crate::command::{Command, NodeId, Revision};
-use crate::environment::Environment;
-use crate::log_store::{LogStore, damage};
+use crate::damage::damage;
+use crate::log::LogStore;
 use crate::records::{self, EntryRecord, LogIdRecord, LogOwner, MembershipRecord, PayloadRecord};
 use crate::restore::skip;
-use crate::state_db::StateDb;
-use crate::store::OpenError;
+use crate::runtime::environment::Environment;
+use crate::state::db::StateDb;
+use crate::types::OpenError;
 
 /// What a survivor has.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -7,10 +7,10 @@ use std::path::{Path, PathBuf};
 
 use crate::backup::{self, BackupError, BackupHeader};
 use crate::command::Command;
-use crate::environment::Environment;
-use crate::log_store::LogStore;
+use crate::log::LogStore;
 use crate::records::{self, EntryRecord, LogIdRecord, LogOwner, MemberRecord, MembershipRecord, PayloadRecord, StoredMembershipRecord};
-use crate::state_db::{Rows, StateDb};
+use crate::runtime::environment::Environment;
+use crate::state::db::{Rows, StateDb};
 
 /// How many revisions a cluster skips that goes on from an earlier state: those that were given out after that state are never given out
 /// again with another meaning, unless there were more of them.

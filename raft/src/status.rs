@@ -1,11 +1,68 @@
 //! What a member tells about itself and the group.
 
+use std::collections::BTreeMap;
+
 use openraft::ServerState;
 
+use crate::command::{NodeId, Revision, Term};
 use crate::core::Core;
-use crate::quorum;
+use crate::election::quorum;
+use crate::experiment::Fault;
 use crate::raft_types::Metrics;
-use crate::store::{Member, MemberRole, Status};
+use crate::types::{Member, MemberRole};
+
+/// What `trierarch raft status` shows.
+#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
+pub struct Status {
+    /// This member.
+    pub node_id: NodeId,
+    /// `leader`, `follower`, `candidate`, `learner` or `shutdown`.
+    pub role: String,
+    /// Current term.
+    pub term: Term,
+    /// For whom it voted last.
+    #[serde(default)]
+    pub vote: Option<NodeId>,
+    /// Known leader.
+    pub leader: Option<NodeId>,
+    /// Index of the last log entry.
+    pub last_log: u64,
+    /// Index of the last committed entry.
+    pub committed: u64,
+    /// Index of the last applied entry.
+    pub applied: u64,
+    /// Index up to which the log was purged.
+    pub purged: u64,
+    /// Last revision.
+    pub revision: Revision,
+    /// History holds the changes after this revision.
+    #[serde(default)]
+    pub compacted: Revision,
+    /// All members.
+    pub members: Vec<Member>,
+    /// On the leader: the matched log index of each peer.
+    pub matched: BTreeMap<NodeId, u64>,
+    /// How often this member has synced its log since it was opened; an idle group adds nothing.
+    pub log_syncs: u64,
+    /// Milliseconds since this member had a sign of a working group: so old may be what it knows.
+    #[serde(default)]
+    pub heard_ms: u64,
+    /// The peers with which this member cannot talk although they are there, and why.
+    #[serde(default)]
+    pub refused: BTreeMap<NodeId, String>,
+    /// Why the group can decide nothing at the moment, as this member sees it.
+    #[serde(default)]
+    pub no_quorum: Option<String>,
+    /// Why this member takes no writes, if so.
+    #[serde(default)]
+    pub read_only: Option<String>,
+    /// What goes wrong on this member by intent.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub faults: Vec<Fault>,
+    /// Why this member does not take part in elections as others do, and what it waits for, if so.
+    #[serde(default)]
+    pub abstains: Option<String>,
+}
 
 /// The member's part, in a word.
 pub(crate) fn role(metrics: &Metrics) -> &'static str {
@@ -58,7 +115,7 @@ pub(crate) fn status(core: &Core) -> Status {
 /// Why this member does not take part in elections as others do, if so.
 fn abstains(core: &Core) -> Option<String> {
     let doubt = (*core.doubt.lock())?;
-    Some(doubt.reason(*core.suffrage.lock()))
+    Some(doubt.reason(*core.voting_right.lock()))
 }
 
 /// For how long this member has had no sign of a working group.

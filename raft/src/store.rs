@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -11,271 +10,31 @@ use openraft::errors::{Fatal, InitializeError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::backup::{About, Backup};
-use crate::clock;
-use crate::command::{Command, Durability, NodeId, Refusal, Revision, Term, Txn};
+use crate::command::{Command, Durability, NodeId, Revision, Txn};
 use crate::core::Core;
-use crate::environment::Environment;
-use crate::experiment::control::PAUSED;
-use crate::experiment::{ExperimentError, Experiments, Fault, TimersChange, TimersInForce};
-use crate::format::Formats;
-use crate::happenings::{self, Happenings};
+use crate::events::{Happenings, changes};
+use crate::experiment::{ExperimentError, Experiments, Fault, PAUSED, TimersChange, TimersInForce};
 use crate::network::messages::Request;
-use crate::own_runtime::OwnRuntime;
 use crate::raft_types::MemberInfo;
-use crate::read_index::{self, ReadRequest};
-use crate::state_db::StateDb;
-use crate::view::{Record, View};
-use crate::watch::{WatchError, Watcher};
-use crate::{disk, members, open, past, records, status};
+use crate::replication::members;
+use crate::replication::read_index::{self, ReadRequest};
+use crate::runtime::clock;
+use crate::runtime::thread::OwnRuntime;
+use crate::state::db::StateDb;
+use crate::state::hub::WatchError;
+use crate::state::read_at;
+use crate::state::view::{Record, View};
+use crate::state::watch::Watcher;
+use crate::{disk_space, open, records, status};
 
-/// How to open a member.
-#[derive(Clone)]
-pub struct StoreConfig {
-    /// This member's id.
-    pub node_id: NodeId,
-    /// Names the cluster; peers of another one are refused.
-    pub cluster_id: String,
-    /// Holds `log/` and `state/`.
-    pub data_dir: PathBuf,
-    /// Where peers reach this member.
-    pub peer_listen: SocketAddr,
-    /// The address that peers are told (`host:port`); empty: the one that `peer_listen` got.
-    pub peer_advertise: String,
-    /// The API address that clients and other masters are told (`host:port`), kept in the membership.
-    pub api_advertise: String,
-    /// Mutual TLS for peers; swapped when certificates rotate. `None` only in tests on loopback.
-    pub tls: Option<PeerTls>,
-    /// Lower bound of the randomized election time-out, which begins when the leader's lease ends.
-    pub election_min: Duration,
-    /// Upper bound of it, and the length of a leader's lease: a dead leader is replaced after between `max + min` and `2 * max`.
-    pub election_max: Duration,
-    /// Interval of the leader's heartbeats.
-    pub heartbeat: Duration,
-    /// Before it raises the term, a member asks whether it would be elected.
-    pub pre_vote: bool,
-    /// How long history is kept for watches and reads of the past.
-    pub history_retention: Duration,
-    /// How much of it is kept, in bytes of changed values: beyond this the oldest is forgotten before its time.
-    pub history_bytes_max: u64,
-    /// A snapshot is taken after so many entries, and the log before it purged.
-    pub snapshot_after_entries: u64,
-    /// A snapshot is also taken when the log has grown by so many bytes. A quarter of that is kept for members that lag.
-    pub log_bytes_max: u64,
-    /// This member has taken part before: a directory without its log is refused, as it would forget what it promised.
-    pub joined: bool,
-    /// What this program reads and writes; tests play other programs.
-    pub formats: Formats,
-    /// Names the machine's boot: when a run was not ended orderly, volatile entries have survived exactly if this is still the same.
-    pub boot_id: String,
-    /// The machine it runs on.
-    pub environment: Environment,
-}
+pub use crate::config::{PeerTls, StoreConfig};
+pub use crate::status::Status;
+pub use crate::types::{Committed, Leadership, Member, MemberRole, OpenError, StoreError, TXN_BYTES_MAX};
 
-impl StoreConfig {
-    /// A member with the usual timers (heartbeat 100 ms, a silent leader replaced after 450 to 600 ms, or 850 to 1,000 ms where nothing was written for a second
-    /// before: `docs/decisions/0020-fewer-beats-while-nothing-is-written.md`), a history of one hour or 256 MiB, no TLS, and any free port on loopback for peers. The
-    /// caller sets the rest: at least `cluster_id`, and for a group of several the addresses and TLS.
-    pub fn new(node_id: NodeId, data_dir: impl Into<PathBuf>) -> Self {
-        Self {
-            node_id,
-            cluster_id: String::new(),
-            data_dir: data_dir.into(),
-            peer_listen: SocketAddr::from(([127, 0, 0, 1], 0)),
-            peer_advertise: String::new(),
-            api_advertise: String::new(),
-            tls: None,
-            election_min: Duration::from_millis(150),
-            election_max: Duration::from_millis(300),
-            heartbeat: Duration::from_millis(100),
-            pre_vote: true,
-            history_retention: Duration::from_secs(3600),
-            history_bytes_max: 256 << 20,
-            snapshot_after_entries: 10_000,
-            log_bytes_max: 64 << 20,
-            joined: false,
-            formats: Formats::OURS,
-            boot_id: boot_id(),
-            environment: Environment::default(),
-        }
-    }
-}
-
-/// The rustls configurations of peer traffic.
-#[derive(Clone)]
-pub struct PeerTls {
-    /// For accepted connections; demands a client certificate of the peer authority.
-    pub server: Arc<rustls::ServerConfig>,
-    /// For connections to peers.
-    pub client: Arc<rustls::ClientConfig>,
-}
-
-/// Who leads, as this member believes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Leadership {
-    /// The current term.
-    pub term: Term,
-    /// The leader of that term, if known.
-    pub leader: Option<NodeId>,
-    /// This member leads, and has committed an entry of its term: leader-only components may start.
-    pub established: bool,
-}
-
-impl Leadership {
-    /// Whether a leader is known now that was not known at `earlier`: a quorum has elected it.
-    pub(crate) fn is_news_after(&self, earlier: &Self) -> bool {
-        self.leader.is_some() && (self.term, self.leader) != (earlier.term, earlier.leader)
-    }
-}
-
-/// What became of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Committed {
-    /// It applied at this revision.
-    At(Revision),
-    /// A guard did not hold; nothing changed.
-    Refused(Refusal),
-}
-
-/// A member of the group.
-#[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub struct Member {
-    /// Its id.
-    pub id: NodeId,
-    /// Where its peers reach it.
-    pub peer_address: String,
-    /// Where clients reach its API.
-    pub api_address: String,
-    /// Voter or learner.
-    pub role: MemberRole,
-}
-
-/// A member's part in elections.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub enum MemberRole {
-    /// Counts for quorum.
-    Voter,
-    /// Receives the log only.
-    Learner,
-}
-
-/// What `trierarch raft status` shows.
-#[derive(Clone, Debug, serde::Serialize, serde::Deserialize)]
-pub struct Status {
-    /// This member.
-    pub node_id: NodeId,
-    /// `leader`, `follower`, `candidate`, `learner` or `shutdown`.
-    pub role: String,
-    /// Current term.
-    pub term: Term,
-    /// For whom it voted last.
-    #[serde(default)]
-    pub vote: Option<NodeId>,
-    /// Known leader.
-    pub leader: Option<NodeId>,
-    /// Index of the last log entry.
-    pub last_log: u64,
-    /// Index of the last committed entry.
-    pub committed: u64,
-    /// Index of the last applied entry.
-    pub applied: u64,
-    /// Index up to which the log was purged.
-    pub purged: u64,
-    /// Last revision.
-    pub revision: Revision,
-    /// History holds the changes after this revision.
-    #[serde(default)]
-    pub compacted: Revision,
-    /// All members.
-    pub members: Vec<Member>,
-    /// On the leader: the matched log index of each peer.
-    pub matched: BTreeMap<NodeId, u64>,
-    /// How often this member has synced its log since it was opened; an idle group adds nothing.
-    pub log_syncs: u64,
-    /// Milliseconds since this member had a sign of a working group: so old may be what it knows.
-    #[serde(default)]
-    pub heard_ms: u64,
-    /// The peers with which this member cannot talk although they are there, and why.
-    #[serde(default)]
-    pub refused: BTreeMap<NodeId, String>,
-    /// Why the group can decide nothing at the moment, as this member sees it.
-    #[serde(default)]
-    pub no_quorum: Option<String>,
-    /// Why this member takes no writes, if so.
-    #[serde(default)]
-    pub read_only: Option<String>,
-    /// What goes wrong on this member by intent.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub faults: Vec<Fault>,
-    /// Why this member does not take part in elections as others do, and what it waits for, if so.
-    #[serde(default)]
-    pub abstains: Option<String>,
-}
-
-/// Why the store did not answer. A refusal by a guard is an outcome, not an error.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum StoreError {
-    /// No leader could be reached before the deadline; the transaction was not applied and never will be by this call.
-    #[error("no quorum: {0}")]
-    Unavailable(String),
-    /// The deadline passed after the proposal was sent: it may or may not apply.
-    #[error("deadline exceeded, outcome unknown")]
-    OutcomeUnknown,
-    /// The revision was not applied here in time.
-    #[error("revision {asked} is not applied here yet (now {current})")]
-    TooLarge {
-        /// What was asked for.
-        asked: Revision,
-        /// What is here.
-        current: Revision,
-    },
-    /// The transaction is larger than the store takes.
-    #[error("request is too large: {size_bytes} bytes, the limit is {limit_bytes}")]
-    RequestTooLarge {
-        /// Size of it.
-        size_bytes: usize,
-        /// What is allowed.
-        limit_bytes: usize,
-    },
-    /// The history no longer holds that revision.
-    #[error("revision {asked} is compacted; the oldest one kept is {oldest}")]
-    Compacted {
-        /// What was asked for.
-        asked: Revision,
-        /// What is there.
-        oldest: Revision,
-    },
-    /// The leader, or this member, cannot write (full disk and the like), with the reason; the transaction was not applied and never will be by
-    /// this call. A full disk is looked at again every second.
-    #[error("read-only: {0}")]
-    ReadOnly(String),
-    /// The store is closing.
-    #[error("the store is shutting down")]
-    Closed,
-}
-
-/// Why a member did not open. The text names the path and what to do.
-#[derive(Debug, thiserror::Error)]
-#[error("cannot open the store in {path}: {reason}")]
-pub struct OpenError {
-    /// Which directory.
-    pub path: PathBuf,
-    /// Why.
-    pub reason: String,
-}
-
-impl OpenError {
-    /// Whether the data itself is damaged, so that trying again does not help.
-    pub fn is_damage(&self) -> bool {
-        crate::log_store::is_damage(self)
-    }
-}
-
-/// The largest transaction, encoded.
-pub const TXN_BYTES_MAX: usize = 4 << 20;
 /// How long a backup waits for the group to say what it must hold.
-const BACKUP_PATIENCE: Duration = Duration::from_secs(2);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long [`Store::initialize`] waits for the first election, and closing for the databases.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// Reads that may wait for the next question to the leader.
 const READS_WAITING_MAX: usize = 16_384;
 
@@ -367,7 +126,7 @@ impl Store {
                 Err(RaftError::Fatal(fatal)) => return Err(StoreError::ReadOnly(fatal.to_string())),
             }
             let mut leadership = core.leadership.clone();
-            match tokio::time::timeout(PATIENCE, leadership.wait_for(|now| now.established)).await {
+            match tokio::time::timeout(TIMEOUT, leadership.wait_for(|now| now.established)).await {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(_ended)) => Err(StoreError::Closed),
                 Err(_elapsed) => Err(StoreError::Unavailable("the first election did not end".into())),
@@ -495,7 +254,7 @@ impl Store {
         let core = Arc::clone(&self.inner.core);
         let prefix = prefix.to_vec();
         let environment = core.config.environment.clone();
-        let reading = move || past::range_at(&core.shared, &prefix, revision);
+        let reading = move || read_at::range_at(&core.shared, &prefix, revision);
         environment.blocking_on(&self.inner.handle, reading).await.unwrap_or(Err(StoreError::Closed))
     }
 
@@ -535,13 +294,13 @@ impl Store {
         self.change_members(Request::RemoveMember(id), deadline).await
     }
 
-    /// Has the leader hand over to a member, or to the most advanced of the others, and returns when somebody else leads.
+    /// Has the leader hand over to a member, or to the most advanced of the others, and returns when another member leads.
     ///
     /// # Errors
     /// [`StoreError::Unavailable`] when there is nobody to hand over to or it did not take over, [`StoreError::Closed`].
     pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), StoreError> {
         let core = Arc::clone(&self.inner.core);
-        let deadline = clock::deadline(PATIENCE);
+        let deadline = clock::deadline(TIMEOUT);
         self.run(async move { core.hand_over(to, deadline).await }).await
     }
 
@@ -558,7 +317,7 @@ impl Store {
         self.transfer_leadership(None).await
     }
 
-    /// Begins an election in which this member is the candidate, even though a leader lives; returns at once. It raises the term, so whoever
+    /// Begins an election in which this member is the candidate, even though a leader lives; returns at once. It raises the term, so the member that
     /// leads steps down; who wins is open.
     ///
     /// # Errors
@@ -581,11 +340,11 @@ impl Store {
         .await
     }
 
-    /// What happens on this member from now on, beginning with how things are. Ends when the store closes. Whoever reads too slowly loses the
+    /// What happens on this member from now on, beginning with how things are. Ends when the store closes. A caller that reads too slowly loses the
     /// oldest, and is told how many.
     pub fn happenings(&self) -> Happenings {
         let _on_its_runtime = self.inner.handle.enter();
-        happenings::follow(Arc::clone(&self.inner.core))
+        changes::follow(Arc::clone(&self.inner.core))
     }
 
     /// The experiments on this member.
@@ -631,7 +390,7 @@ impl Store {
     /// # Errors
     /// [`StoreError::ReadOnly`] when the disk fails, [`StoreError::Unavailable`] on a member that has nothing yet, [`StoreError::Closed`].
     pub async fn backup(&self, attachment: bytes::Bytes) -> Result<Backup, StoreError> {
-        let complete = self.linearizable_view(BACKUP_PATIENCE).await.is_ok();
+        let complete = self.linearizable_view(BACKUP_TIMEOUT).await.is_ok();
         let core = Arc::clone(&self.inner.core);
         self.run(async move {
             let about = About {
@@ -670,7 +429,7 @@ impl Store {
         let mut leadership = core.leadership.clone();
         while leadership.changed().await.is_ok() {}
         let Some(reason) = core.read_only.lock().clone() else { return std::future::pending().await };
-        disk::has_room(core).await;
+        disk_space::has_room(core).await;
         reason
     }
 
@@ -681,14 +440,14 @@ impl Store {
         let closing = self.inner.handle.spawn(async move {
             core.closing.cancel();
             // a core that is being exchanged is waited for
-            let _turn = core.seat.turn.lock().await;
+            let _turn = core.raft_core.turn.lock().await;
             if let Err(error) = core.raft().shutdown().await {
                 tracing::warn!(%error, "Raft did not end cleanly");
             }
             if let Ok(db) = core.shared.db() {
                 // a full disk would keep RocksDB waiting for room
-                let flushing = async { if disk::look_at_disk(&core).is_some() { Ok(()) } else { flush(&core, db).await } };
-                match tokio::time::timeout(PATIENCE, flushing).await {
+                let flushing = async { if disk_space::look_at_disk(&core).is_some() { Ok(()) } else { flush(&core, db).await } };
+                match tokio::time::timeout(TIMEOUT, flushing).await {
                     Ok(Ok(())) => {}
                     Ok(Err(error)) => tracing::warn!(%error, "Could not flush the state; it will be replayed from the log"),
                     Err(_elapsed) => tracing::warn!("Could not flush the state in time; it will be replayed from the log"),
@@ -697,7 +456,7 @@ impl Store {
             core.shared.close();
             core.peers.close();
             for closed in databases {
-                if tokio::time::timeout(PATIENCE, closed).await.is_err() {
+                if tokio::time::timeout(TIMEOUT, closed).await.is_err() {
                     tracing::warn!("A database is still in use after closing");
                 }
             }
@@ -723,12 +482,6 @@ impl Store {
     pub(crate) fn core(&self) -> &Arc<Core> {
         &self.inner.core
     }
-}
-
-/// `Spec:` `/proc/sys/kernel/random/boot_id`, random(4). Where it cannot be read, every stop without warning counts as a reboot.
-fn boot_id() -> String {
-    let read = std::fs::read_to_string("/proc/sys/kernel/random/boot_id");
-    read.map_or_else(|_| uuid::Uuid::new_v4().to_string(), |id| id.trim().to_owned())
 }
 
 async fn flush(core: &Core, db: Arc<StateDb>) -> std::io::Result<()> {

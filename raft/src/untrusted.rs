@@ -1,5 +1,5 @@
-//! Everything that reads bytes which this process has not written itself: from peers, from the disk, from a file that somebody calls a backup.
-//! One list, so that whoever throws garbage at it (`raft/fuzz`) misses nothing.
+//! Everything that reads bytes which this process has not written itself: from peers, from the disk, from a file that is said to be a backup.
+//! One list, so that the fuzzer (`raft/fuzz`) misses nothing.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -11,11 +11,11 @@ use serde::de::DeserializeOwned;
 
 use crate::backup;
 use crate::command::{Command, NodeId};
-use crate::gaps::Gaps;
-use crate::log_store::Frame;
+use crate::log::Frame;
 use crate::network::frame::{self, FRAME_BYTES_MAX};
 use crate::network::messages::{Hello, HelloReply, Request, Response};
 use crate::records::{self, EntryRecord, HistoryRow, LogIdRecord, LogOwner, ObjectRow, OutcomeRow, RunRecord, StateMeta, VoteRecord};
+use crate::state::revision_gaps::Gaps;
 
 /// Something that reads such bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -15,7 +15,7 @@ use crate::target::Target;
 /// Good bytes for each target, by its name.
 pub type Corpus = BTreeMap<String, Vec<Vec<u8>>>;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// All of it; `directory` is used for a member.
 ///
@@ -69,8 +69,8 @@ async fn live(store_dir: &Path) -> anyhow::Result<(Store, Vec<u8>)> {
     first.initialize().await?;
     write(&first, 1).await?;
     let learner = Member { id: 2, peer_address: "127.0.0.1:1".into(), api_address: String::new(), role: MemberRole::Learner };
-    first.add_member(learner, PATIENCE).await?;
-    first.remove_member(2, PATIENCE).await?;
+    first.add_member(learner, TIMEOUT).await?;
+    first.remove_member(2, TIMEOUT).await?;
     first.close().await;
     let second = Store::open(config).await?;
     write(&second, 2).await?;
@@ -82,7 +82,7 @@ async fn live(store_dir: &Path) -> anyhow::Result<(Store, Vec<u8>)> {
 async fn write(store: &Store, run: u64) -> anyhow::Result<()> {
     for number in 0..8 {
         let durability = if number % 3 == 0 { Durability::Memory } else { Durability::Disk };
-        store.txn_with(txn(run, number), durability, PATIENCE).await?;
+        store.txn_with(txn(run, number), durability, TIMEOUT).await?;
     }
     Ok(())
 }

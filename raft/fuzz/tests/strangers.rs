@@ -9,7 +9,7 @@ use trierarch_raft::{Cause, Committed, Op, Store, StoreConfig, Txn, TxnId};
 use trierarch_raft_fuzz::corpus;
 use trierarch_raft_fuzz::mutate::{Dice, mutate};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Connections that are open at the same time, each of which claims a frame of 16 MiB.
 const CONNECTIONS: usize = 64;
 /// What they may take together, with all that a member does meanwhile.
@@ -31,7 +31,7 @@ fn addressee(hello: &[u8]) -> (String, u64) {
 async fn put(store: &Store, key: &str) -> Committed {
     let op = Op::Put { key: key.to_owned().into(), value: "v".into(), split: 0, terms: Vec::new() };
     let txn = Txn { id: TxnId::random(), guards: Vec::new(), ops: vec![op], cause: Cause::default() };
-    store.txn(txn, PATIENCE).await.expect("it is written")
+    store.txn(txn, TIMEOUT).await.expect("it is written")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -53,7 +53,7 @@ async fn a_member_survives_strangers_and_mad_peers() {
     let mut peer = TcpStream::connect(address).await.unwrap();
     peer.write_all(hello).await.unwrap();
     let mut header = [0; 12];
-    tokio::time::timeout(PATIENCE, peer.read_exact(&mut header)).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, peer.read_exact(&mut header)).await.unwrap().unwrap();
     drop(peer);
     let before = resident_bytes();
     // claims: to a stranger's greeting, and after a good one

@@ -5,20 +5,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::{ExperimentError, Experiments, Fault, FaultKind, Timers, TimersChange, TimersInForce};
-use crate::clock;
+use crate::config::StoreConfig;
 use crate::core::Core;
-use crate::happenings::Event;
-use crate::store::StoreConfig;
+use crate::events::Event;
+use crate::runtime::clock;
 
-/// What callers are told of a member that stands still.
-pub(crate) const PAUSED: &str = "this member is paused by an experiment";
 /// Why most experiments end.
 const TIME_OVER: &str = "its time is over";
 
 impl Core {
     /// The experiments on this member.
     pub(crate) fn experiments(&self) -> Experiments {
-        Experiments { faults: self.faults().shown(), timers: self.seat.timers_in_force() }
+        Experiments { faults: self.faults().shown(), timers: self.raft_core.timers_in_force() }
     }
 
     /// Lets a fault begin, which ends by itself.
@@ -39,10 +37,10 @@ impl Core {
         tokio::spawn(async move {
             let why = tokio::select! {
                 () = tokio::time::sleep(lasts) => TIME_OVER,
-                // whoever waits for the end of a pause must not wait for ever
+                // callers that wait for the end of a pause must not wait for ever
                 () = core.closing.cancelled() => "the member closes",
             };
-            // somebody may have ended it before
+            // a user may have ended it before
             core.end_one(id, why);
         });
         Ok(begun)
@@ -80,7 +78,7 @@ impl Core {
     pub(crate) async fn change_timers(self: &Arc<Self>, change: TimersChange, by: &str) -> Result<TimersInForce, ExperimentError> {
         let timers = change.checked(self.config.timers()).map_err(ExperimentError::Invalid)?;
         let lasts = Duration::from_millis(change.for_ms);
-        let mut turn = self.seat.turn.lock().await;
+        let mut turn = self.raft_core.turn.lock().await;
         self.go_on_with(timers, Some(clock::now() + lasts)).await?;
         *turn += 1;
         let generation = *turn;
@@ -92,7 +90,7 @@ impl Core {
                 () = tokio::time::sleep(lasts) => {}
                 () = core.closing.cancelled() => return,
             }
-            let turn = core.seat.turn.lock().await;
+            let turn = core.raft_core.turn.lock().await;
             // a later change has an end of its own
             if *turn != generation {
                 return;
@@ -103,7 +101,7 @@ impl Core {
                 Err(error) => tracing::error!(%error, "Could not bring the configured timers back"),
             }
         });
-        Ok(self.seat.timers_in_force())
+        Ok(self.raft_core.timers_in_force())
     }
 
     fn tell_timers(&self, timers: Timers, why: &str) {

@@ -9,15 +9,15 @@ use tokio::sync::watch;
 
 use super::table::{Dice, Fate, Table};
 use super::{Direction, Fault};
-use crate::clock;
 use crate::command::NodeId;
+use crate::runtime::clock;
 
 /// Shared by all parts of a member.
 pub(crate) struct Faults {
     /// How many faults there are and how many messages they still hold back: zero for everybody who does not experiment.
     active: AtomicUsize,
     state: Mutex<State>,
-    /// Told when a fault ends, for the thread that syncs the log.
+    /// Announced when a fault ends, for the thread that syncs the log.
     ended: Condvar,
     paused: watch::Sender<bool>,
 }
@@ -62,7 +62,7 @@ impl Faults {
         self.active.load(Ordering::Relaxed) > 0
     }
 
-    /// Lets a checked fault begin; `None` when there are too many. Somebody must end it in its time.
+    /// Lets a checked fault begin; `None` when there are too many. The caller must end it in its time.
     pub(super) fn begin(&self, fault: Fault) -> Option<Fault> {
         let mut state = self.state.lock();
         let begun = state.table.begin(fault, clock::now())?;

@@ -10,8 +10,8 @@ use tokio::sync::mpsc;
 use super::Direction;
 use super::faults::{Faults, Held};
 use super::table::Fate;
-use crate::clock;
 use crate::command::NodeId;
+use crate::runtime::clock;
 
 /// Delivers messages of type `T`.
 type Deliver<T> = Arc<dyn Fn(T) + Send + Sync>;

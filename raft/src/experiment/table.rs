@@ -34,7 +34,7 @@ struct Begun {
     ends: Instant,
 }
 
-/// The faults of a member. One whose time is over has no effect, whether or not somebody has removed it.
+/// The faults of a member. One whose time is over has no effect, whether or not it was removed.
 #[derive(Debug, Default)]
 pub(crate) struct Table {
     last_id: u64,
@@ -148,7 +148,7 @@ impl Dice {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::clock;
+    use crate::runtime::clock;
 
     const LASTS: Duration = Duration::from_secs(10);
 
@@ -231,7 +231,7 @@ mod tests {
         let over = begun + LASTS;
         assert_eq!(table.fate(2, Direction::In, over, || 0.0), Fate::UNTOUCHED);
         assert_eq!((table.paused_until(over), table.sync_delay(over), table.shown(over)), (None, Duration::ZERO, Vec::new()));
-        // removed once, by whoever comes first
+        // removed once, by the first that comes
         assert_eq!(table.end(2).map(|fault| fault.kind), Some(FaultKind::Pause));
         assert_eq!(table.end(2), None);
     }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::command::NodeId;
 use crate::format::Formats;
-use crate::log_store::LogHandle;
-use crate::state_machine::Shared;
+use crate::log::LogHandle;
+use crate::state::shared::Shared;
 
 /// What members tell each other of themselves before anything else. It only ever grows at its end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

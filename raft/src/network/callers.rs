@@ -18,7 +18,7 @@ pub(crate) struct Callers {
 struct Calls {
     open: usize,
     /// How often the last one has ended.
-    farewells: u64,
+    disconnects: u64,
 }
 
 /// A connection from a peer, until it is dropped.
@@ -50,15 +50,15 @@ impl Drop for Caller {
         self.callers.calls.send_modify(|calls| {
             let of_peer = calls.entry(self.peer).or_default();
             of_peer.open = of_peer.open.saturating_sub(1);
-            of_peer.farewells += u64::from(of_peer.open == 0);
+            of_peer.disconnects += u64::from(of_peer.open == 0);
         });
     }
 }
 
 impl Connected {
     /// How often each peer has ended its last connection.
-    pub(crate) fn farewells(&mut self) -> BTreeMap<NodeId, u64> {
-        self.calls.borrow_and_update().iter().map(|(peer, calls)| (*peer, calls.farewells)).collect()
+    pub(crate) fn disconnects(&mut self) -> BTreeMap<NodeId, u64> {
+        self.calls.borrow_and_update().iter().map(|(peer, calls)| (*peer, calls.disconnects)).collect()
     }
 
     /// Whether a peer holds a connection.
@@ -92,7 +92,7 @@ mod tests {
         let mut connected = callers.follow();
         let (first, second, other) = (callers.enter(1), callers.enter(1), callers.enter(2));
         assert!(connected.changed().await);
-        assert_eq!(connected.farewells(), BTreeMap::from([(1, 0), (2, 0)]));
+        assert_eq!(connected.disconnects(), BTreeMap::from([(1, 0), (2, 0)]));
         drop(first);
         assert!(connected.holds(1));
         drop(second);
@@ -100,7 +100,7 @@ mod tests {
         connected.gone(1).await;
         // what comes and goes while nobody looks is not missed
         drop(callers.enter(1));
-        assert_eq!(connected.farewells(), BTreeMap::from([(1, 2), (2, 0)]));
+        assert_eq!(connected.disconnects(), BTreeMap::from([(1, 2), (2, 0)]));
         drop(other);
         assert!(!connected.holds(2));
     }

@@ -20,32 +20,32 @@ use openraft::{OptionalSend, entry::RaftEntry as _};
 
 use super::acquaintances::Acquaintances;
 use super::link::Link;
-use super::messages::{Append, Hello, Purpose, Request, Response};
+use super::messages::{Append, Hello, Request, Response};
 use super::pace::unhurried;
 use super::window::{self, Window};
-use crate::ballot;
-use crate::clock;
 use crate::command::NodeId;
-use crate::environment::Environment;
-use crate::happenings::Event;
-use crate::purging::Holds;
-use crate::raft_types::{Entry, MemberInfo, Snapshot, TypeConfig, Vote};
+use crate::config::PeerTls;
+use crate::election::vote_refusal;
+use crate::events::Event;
+use crate::log::log_purge::Holds;
+use crate::raft_types::{Entry, MemberInfo, TypeConfig, Vote};
 use crate::records::{EntryRecord, VoteRecord};
-use crate::snapshot::SnapshotFiles;
-use crate::store::PeerTls;
-use crate::thrift::Thrift;
-use crate::told::Told;
+use crate::replication::announced::Announced;
+use crate::replication::quorum_first::QuorumFirst;
+use crate::runtime::clock;
+use crate::runtime::environment::{Environment, Purpose};
+use crate::state::snapshot::{Snapshot, SnapshotFiles};
 
 /// How long a follower may take to store entries before the connection is given up.
-const APPEND_PATIENCE: Duration = Duration::from_secs(2);
+const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long the news of what is committed may wait for the next entries, unless a follower waits for it.
-const COMMIT_PATIENCE: Duration = Duration::from_millis(1);
-/// A follower that owes so many answers is not asked any more: it may stand still for long, and whoever reads goes on asking.
+const COMMIT_TIMEOUT: Duration = Duration::from_millis(1);
+/// A follower that owes so many answers is not asked any more: it may stand still for long, and clients that read go on asking.
 const UNANSWERED_MAX: usize = 256;
-const CONNECT_PATIENCE: Duration = Duration::from_millis(500);
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A peer that could not be reached is not tried again before.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);
-const SNAPSHOT_PATIENCE: Duration = Duration::from_secs(60);
+const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(60);
 const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
 
 /// Numbers the append pipelines of this process.
@@ -64,9 +64,9 @@ pub(crate) struct Peers {
     /// The connections over which raft sends at the moment.
     kept: parking_lot::Mutex<HashMap<(NodeId, Purpose), Weak<Link>>>,
     /// What followers know from this member as their leader.
-    pub(crate) told: parking_lot::Mutex<Told>,
+    pub(crate) announced: parking_lot::Mutex<Announced>,
     /// Which followers may have to wait for entries.
-    pub(crate) thrift: parking_lot::Mutex<Thrift>,
+    pub(crate) quorum_first: parking_lot::Mutex<QuorumFirst>,
     /// Those that were the first to confirm that this member leads.
     pub(crate) prompt: parking_lot::Mutex<BTreeSet<NodeId>>,
 }
@@ -97,8 +97,8 @@ impl Peers {
             environment,
             requests: parking_lot::Mutex::default(),
             kept: parking_lot::Mutex::default(),
-            told: parking_lot::Mutex::default(),
-            thrift: parking_lot::Mutex::default(),
+            announced: parking_lot::Mutex::default(),
+            quorum_first: parking_lot::Mutex::default(),
             prompt: parking_lot::Mutex::default(),
         }
     }
@@ -148,7 +148,7 @@ impl Peers {
         let link = match known {
             Some(link) => link,
             None => {
-                let link = self.connect(target, address, Purpose::Request, CONNECT_PATIENCE).await.map_err(CallError::NotSent)?;
+                let link = self.connect(target, address, Purpose::Request, CONNECT_TIMEOUT).await.map_err(CallError::NotSent)?;
                 // two that connect at once both succeed; the later connection is kept
                 self.requests.lock().insert(target, (address.to_owned(), Arc::clone(&link)));
                 link
@@ -162,7 +162,7 @@ impl Peers {
     /// # Errors
     /// The peer cannot be reached, or ends the connection without an answer.
     pub(crate) async fn call_apart(&self, target: NodeId, address: &str, request: &Request) -> io::Result<Response> {
-        let link = self.connect(target, address, Purpose::Request, CONNECT_PATIENCE).await?;
+        let link = self.connect(target, address, Purpose::Request, CONNECT_TIMEOUT).await?;
         link.start(request).await.map_err(|_closed| io::Error::from(io::ErrorKind::ConnectionReset))
     }
 
@@ -227,7 +227,7 @@ impl PeerClient {
         if self.missed.is_some_and(|missed| clock::since(missed) < RECONNECT_PAUSE) {
             return Err(RpcError::Unreachable(Unreachable::from_string("the peer could not be reached a moment ago")));
         }
-        let patience = patience.clamp(Duration::from_millis(10), CONNECT_PATIENCE);
+        let patience = patience.clamp(Duration::from_millis(10), CONNECT_TIMEOUT);
         match self.peers.connect(self.target, &self.address, self.purpose, patience).await {
             Ok(link) => {
                 self.missed = None;
@@ -250,7 +250,7 @@ impl PeerClient {
         }
     }
 
-    /// Gives the beat. Raft does not wait for the answer for longer than to the next one, and no clock but its own need be wound up for that.
+    /// Sends a heartbeat. Raft does not wait for the answer for longer than to the next one, and no timer but its own is needed for that.
     async fn beat(&mut self, append: Append, patience: Duration) -> Result<Response, RpcError> {
         let link = self.link(patience).await?;
         link.start(&Request::AppendOne(append)).await.map_err(|_closed| connection_ended())
@@ -282,14 +282,14 @@ impl PeerClient {
                 self.expect_continue(&Request::SnapshotBytes(Bytes::from(chunk))).await?;
             }
         }
-        match self.ask(&Request::SnapshotEnd, RPCTypes::InstallSnapshot, SNAPSHOT_PATIENCE).await? {
+        match self.ask(&Request::SnapshotEnd, RPCTypes::InstallSnapshot, SNAPSHOT_TIMEOUT).await? {
             Response::SnapshotInstalled(vote) => Ok(SnapshotResponse::new(vote.into())),
             other => Err(unexpected(&other).into()),
         }
     }
 
     async fn expect_continue(&mut self, request: &Request) -> Result<(), StreamingError<TypeConfig>> {
-        match self.ask(request, RPCTypes::InstallSnapshot, SNAPSHOT_PATIENCE).await? {
+        match self.ask(request, RPCTypes::InstallSnapshot, SNAPSHOT_TIMEOUT).await? {
             Response::SnapshotContinue => Ok(()),
             other => Err(unexpected(&other).into()),
         }
@@ -313,7 +313,7 @@ impl PeerClient {
             Response::Voted { vote: answered, last: their_last, granted } => {
                 self.peers.environment.tell(term, || {
                     let asked = (vote.voted_for, term, last);
-                    let why = (!granted).then(|| ballot::why_refused(asked, &answered, their_last));
+                    let why = (!granted).then(|| vote_refusal::why_refused(asked, &answered, their_last));
                     Event::VoteAnswered { peer, pre_vote, granted, why }
                 });
                 Ok(VoteResponse::new(Vote::from(answered), their_last.map(Into::into), granted))
@@ -337,30 +337,30 @@ struct Appending {
 
 impl Appending {
     fn begin(peers: &Arc<Peers>, target: NodeId, session: u64) -> Self {
-        peers.thrift.lock().begin(target, session, clock::now());
+        peers.quorum_first.lock().begin(target, session, clock::now());
         Self { peers: Arc::clone(peers), target, session, window: Arc::default() }
     }
 
     fn asked(&self, last: Option<u64>) {
-        self.peers.thrift.lock().asked(self.target, last, clock::now());
+        self.peers.quorum_first.lock().asked(self.target, last, clock::now());
     }
 
     fn answered(&self, response: &Response) {
         let has = if let Response::Appended(Some(matched)) = response { matched.index } else { 0 };
-        self.peers.thrift.lock().answered(self.target, has, clock::now());
+        self.peers.quorum_first.lock().answered(self.target, has, clock::now());
         self.window.leave();
     }
 
     /// Whether it may have to wait after these entries.
     fn may_wait(&self, entries: &[Entry]) -> bool {
         let prompt = self.peers.prompt.lock();
-        self.peers.thrift.lock().may_wait(self.target, entries, self.peers.node_id, &prompt, clock::now())
+        self.peers.quorum_first.lock().may_wait(self.target, entries, self.peers.node_id, &prompt, clock::now())
     }
 }
 
 impl Drop for Appending {
     fn drop(&mut self) {
-        self.peers.thrift.lock().end(self.target, self.session);
+        self.peers.quorum_first.lock().end(self.target, self.session);
     }
 }
 
@@ -395,7 +395,7 @@ fn append(peers: &Peers, request: &AppendEntriesRequest<TypeConfig>) -> Append {
         entries: request.entries.iter().map(EntryRecord::from).collect(),
         committed: request.leader_commit.map(Into::into),
     };
-    peers.told.lock().note(&append);
+    peers.announced.lock().note(&append);
     append
 }
 
@@ -446,13 +446,13 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                 });
                 return Ok(Box::pin(answers) as BoxStream<'s, _>);
             }
-            // raft's pause after a failure comes before the next request: whoever connects without one tries again and again without a pause
+            // raft's pause after a failure comes before the next request: connecting without one would be tried again and again without a pause
             let mut input = input;
             let Some(first) = input.next().await else { return Ok(Box::pin(futures::stream::empty()) as BoxStream<'s, _>) };
             let input = futures::stream::once(std::future::ready(first)).chain(input);
             let link = self.link(option.soft_ttl()).await?;
             let session = NEXT_SESSION.fetch_add(1, Ordering::Relaxed);
-            let patience = option.soft_ttl().max(APPEND_PATIENCE);
+            let patience = option.soft_ttl().max(APPEND_TIMEOUT);
             let client = &*self;
             let appending = Arc::new(Appending::begin(&client.peers, client.target, session));
             let may_wait = {
@@ -466,7 +466,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                     let only_commits = request.entries.is_empty();
                     appending.asked(request.entries.last().map(Entry::index));
                     let request = Request::AppendNext { session, append: append(&client.peers, &request) };
-                    let answer = if only_commits { link.start_patiently(&request, COMMIT_PATIENCE) } else { link.start(&request) };
+                    let answer = if only_commits { link.start_patiently(&request, COMMIT_TIMEOUT) } else { link.start(&request) };
                     let (link, appending) = (Arc::clone(&link), Arc::clone(&appending));
                     async move {
                         match tokio::time::timeout(patience, answer).await {

@@ -14,12 +14,12 @@ use tokio_util::sync::CancellationToken;
 
 use super::acquaintances::Introduction;
 use super::frame::{self, FRAME_BYTES_MAX};
-use super::messages::{Hello, HelloReply, Purpose, Request, Response};
+use super::messages::{Hello, HelloReply, Request, Response};
 use super::outgoing::{Outgoing, write_frames};
-use crate::environment::{Environment, Stream};
+use crate::config::PeerTls;
 use crate::experiment::Direction;
 use crate::experiment::line::Line;
-use crate::store::PeerTls;
+use crate::runtime::environment::{Environment, Purpose, Stream};
 
 /// An open connection. Closed when the last reference goes.
 pub(crate) struct Link {
@@ -29,7 +29,7 @@ pub(crate) struct Link {
     requests: Line<Outgoing>,
     /// Ends the patience of requests that are queued.
     hurry: Arc<Notify>,
-    /// Told when somebody hurries, too: whoever pauses before the next request must not take that from those that are queued.
+    /// Announced when a caller hurries, too: the pause before the next request must not take that from those that are queued.
     pub(crate) hurried: Arc<Notify>,
     pending: Arc<Pending>,
     stop: CancellationToken,
@@ -42,11 +42,11 @@ struct Pending {
 }
 
 impl Pending {
-    /// Hands an answer to whoever waits for it.
+    /// Hands an answer to the caller that waits for it.
     fn answer(&self, id: u64, response: Response) {
         let waiting = self.waiting.lock().as_mut().and_then(|waiting| waiting.remove(&id));
         if let Some(waiting) = waiting {
-            // whoever asked may have given up
+            // the caller may have given up
             drop(waiting.send(response));
         }
     }
@@ -103,7 +103,7 @@ impl Link {
         let stop = CancellationToken::new();
         let hurry = Arc::<Notify>::default();
         tokio::spawn(write_frames(writer, queued, Arc::clone(&hurry), stop.clone()));
-        // if the writer has ended, so has the reader, and whoever waits for an answer learns it
+        // if the writer has ended, so has the reader, and callers that wait for an answer learn it
         let requests =
             Line::new(environment.faults(), hello.to, Direction::Out, may_double(hello.purpose), move |frame| drop(frames.send(frame)));
         let responses = {

@@ -5,23 +5,11 @@ use serde::{Deserialize, Serialize};
 
 use super::acquaintances::Introduction;
 use crate::command::{NodeId, Outcome};
-use crate::doubt::Standing;
+use crate::election::log_trust::Standing;
+use crate::election::successor::LeaderTerm;
 use crate::records::{EntryRecord, LogIdRecord, StoredMembershipRecord, VoteRecord};
-use crate::store::Member;
-use crate::succession::Reign;
-
-/// What a connection is for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub enum Purpose {
-    /// Log entries, in order.
-    Replication,
-    /// Heartbeats and votes.
-    Heartbeat,
-    /// One snapshot.
-    Snapshot,
-    /// Proposals, read indexes and membership changes for the leader.
-    Request,
-}
+use crate::runtime::environment::Purpose;
+use crate::types::Member;
 
 /// The first message on a connection. Programs of all versions read it, so it only ever grows at its end.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,7 +84,7 @@ pub(crate) enum Request {
     /// What this member has of the log, and whether it may have lost some.
     Standing,
     /// Whether this member sees that a leader's process has gone, too: then its standing, otherwise why not.
-    LeaderGone(Reign),
+    LeaderGone(LeaderTerm),
 }
 
 /// The answer of a peer.

@@ -138,7 +138,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_millis(2);
+    const TIMEOUT: Duration = Duration::from_millis(2);
 
     /// What arrives of `sent`, and after how long.
     async fn arrivals(sent: Vec<(&'static str, bool)>, hurry: Arc<Notify>) -> (Vec<String>, Duration) {
@@ -149,7 +149,7 @@ mod tests {
         let expected = sent.len();
         for (message, may_wait) in sent {
             let message = message.to_owned();
-            let frame = if may_wait { Outgoing::patient(1, &message, PATIENCE) } else { Outgoing::new(1, &message) };
+            let frame = if may_wait { Outgoing::patient(1, &message, TIMEOUT) } else { Outgoing::new(1, &message) };
             assert!(frames.send(frame).is_ok());
         }
         let mut reader = tokio::io::BufReader::new(far);
@@ -171,16 +171,16 @@ mod tests {
         assert_eq!(arrivals(vec![("a", true), ("b", true), ("c", false)], nobody()).await.1, Duration::ZERO);
         let (seen, waited) = arrivals(vec![("a", true), ("b", true)], nobody()).await;
         assert_eq!(seen, ["a", "b"]);
-        assert!(waited >= PATIENCE && waited <= PATIENCE * 2, "{waited:?}");
+        assert!(waited >= TIMEOUT && waited <= TIMEOUT * 2, "{waited:?}");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_is_in_a_hurry_need_not_be_there_first() {
+    async fn a_caller_in_a_hurry_need_not_be_there_first() {
         let hurry = Arc::<Notify>::default();
         hurry.notify_one();
         assert_eq!(arrivals(vec![("a", true)], Arc::clone(&hurry)).await, (vec!["a".into()], Duration::ZERO));
         // that was the one time
-        assert!(arrivals(vec![("a", true)], hurry).await.1 >= PATIENCE);
+        assert!(arrivals(vec![("a", true)], hurry).await.1 >= TIMEOUT);
     }
 
     proptest! {

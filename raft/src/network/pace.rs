@@ -1,12 +1,12 @@
-//! Requests one after the other, with a pause before the next one where nobody waits for it: whoever makes it when it is asked for then puts
-//! everything into it that has come meanwhile.
+//! Requests one after the other, with a pause before the next one where nobody waits for it: made only then, it holds
+//! everything that has come meanwhile.
 
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _};
 use tokio::sync::Notify;
 
-use crate::thrift::PAUSE;
+use crate::replication::quorum_first::PAUSE;
 
 /// What `requests` yields, each asked for [`PAUSE`] after the one before if `may_wait` says so of that one. `hurried` ends a pause, or the next
 /// one.
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn whoever_hurries_ends_one_pause() {
+    async fn a_caller_in_a_hurry_ends_one_pause() {
         let hurried = Arc::<Notify>::default();
         hurried.notify_one();
         assert_eq!(asked_after(Arc::clone(&hurried)).await, [0, 0, 0, PAUSE.as_millis()]);

@@ -16,28 +16,28 @@ use tokio_util::sync::CancellationToken;
 
 use super::frame::{self, FRAME_BYTES_MAX};
 use super::link::may_double;
-use super::messages::{Append, Hello, HelloReply, Purpose, Request, Response};
+use super::messages::{Append, Hello, HelloReply, Request, Response};
 use super::outgoing::{Outgoing, write_frames};
-use super::votes::{Ballot, cast_vote};
+use super::votes::{Candidacy, cast_vote};
 use super::window;
 use crate::command::NodeId;
 use crate::core::Core;
-use crate::environment::{Environment, Listener, Stream};
+use crate::events::Event;
 use crate::experiment::Direction;
 use crate::experiment::line::Line;
-use crate::happenings::Event;
-use crate::raft_types::{Snapshot, SnapshotMeta, TypeConfig, Vote};
+use crate::raft_types::{SnapshotMeta, TypeConfig, Vote};
 use crate::records::{LogIdRecord, StoredMembershipRecord, VoteRecord};
-use crate::reign_check;
-use crate::snapshot::SnapshotFiles;
+use crate::replication::leadership_check;
+use crate::runtime::environment::{Environment, Listener, Purpose, Stream};
+use crate::state::snapshot::{Snapshot, SnapshotFiles};
 
-const HELLO_PATIENCE: Duration = Duration::from_secs(5);
+const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// Connections that have not said who they are. The oldest gives way to the next, so that nobody keeps peers out.
 const STRANGERS_MAX: usize = 500;
 /// Requests of one connection that are worked on at once.
 const REQUESTS_IN_FLIGHT_MAX: usize = 8192;
 /// How long the answer to an append without entries may wait for the next one.
-const ANSWER_PATIENCE: Duration = Duration::from_millis(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(2);
 
 /// Accepts peers until `core.closing`.
 pub(crate) async fn serve(mut listener: Listener, core: Arc<Core>, snapshots_dir: PathBuf) {
@@ -104,14 +104,14 @@ async fn serve_connection(
             }
         }
     };
-    let greeting = gives_way.run_until_cancelled(tokio::time::timeout(HELLO_PATIENCE, greeting));
+    let greeting = gives_way.run_until_cancelled(tokio::time::timeout(HELLO_TIMEOUT, greeting));
     let (stream, hello) = greeting.await.and_then(Result::ok).ok_or(io::ErrorKind::TimedOut)??;
     let (reader, writer) = tokio::io::split(stream);
     let _caller = is_a_leaders(hello.purpose).then(|| core.callers.enter(hello.from));
     let (responses, queued) = mpsc::unbounded_channel();
     let stop = CancellationToken::new();
     let _stop_on_return = stop.clone().drop_guard();
-    // whoever waits for an answer gets one that does not wait
+    // callers wait for these answers, so they are never held back
     tokio::spawn(write_frames(writer, queued, Arc::default(), stop.clone()));
     // the connection may have ended
     let responses = Line::new(core.faults(), hello.from, Direction::Out, true, move |frame| drop(responses.send(frame)));
@@ -268,7 +268,7 @@ impl Connection {
                     Err(fatal) => Response::Failed(fatal.to_string()),
                 };
                 responses.send(match &response {
-                    Response::Appended(_) if may_wait => Outgoing::patient(id, &response, ANSWER_PATIENCE),
+                    Response::Appended(_) if may_wait => Outgoing::patient(id, &response, ANSWER_TIMEOUT),
                     _ => Outgoing::new(id, &response),
                 });
             }
@@ -348,9 +348,9 @@ impl Incoming {
     }
 }
 
-/// Whether a leader asks if it still reigns, and this member follows it: nobody else need be asked.
+/// Whether a leader asks if it still leads, and this member follows it: nobody else need be asked.
 fn is_of_own_leader(core: &Core, append: &Append) -> bool {
-    core.log.vote().is_some_and(|saved| reign_check::is_of_own_leader(append, saved))
+    core.log.vote().is_some_and(|saved| leadership_check::is_of_own_leader(append, saved))
 }
 
 /// What raft is asked for a leader's append, unless it contradicts what was applied here.
@@ -394,8 +394,8 @@ async fn try_answer(core: &Arc<Core>, request: Request) -> Result<Response, Resp
                 AppendEntriesResponse::HigherVote(vote) => Ok(Response::HigherVote(VoteRecord::from(&vote))),
             }
         }
-        Request::Vote { vote, last, transfer } => cast_vote(core, Ballot { vote, last, transfer, pre_vote: false }).await,
-        Request::PreVote { vote, last } => cast_vote(core, Ballot { vote, last, transfer: false, pre_vote: true }).await,
+        Request::Vote { vote, last, transfer } => cast_vote(core, Candidacy { vote, last, transfer, pre_vote: false }).await,
+        Request::PreVote { vote, last } => cast_vote(core, Candidacy { vote, last, transfer: false, pre_vote: true }).await,
         Request::Transfer { .. } if !core.may_vote_for(core.log.last()) => {
             Err(Response::Failed("this member abstains from elections until it has caught up".into()))
         }
@@ -418,7 +418,7 @@ async fn try_answer(core: &Arc<Core>, request: Request) -> Result<Response, Resp
         Request::TransferLeadership(to) => Ok(core.transfer_as_leader(to).await),
         Request::TakesWrites => Ok(core.takes_writes()),
         Request::Standing => Ok(Response::Standing(core.standing())),
-        Request::LeaderGone(reign) => Ok(core.bear_witness(reign).await),
+        Request::LeaderGone(leader_term) => Ok(core.bear_witness(leader_term).await),
         // handled in order by the connection
         Request::AppendNext { .. } | Request::SnapshotBegin { .. } | Request::SnapshotBytes(_) | Request::SnapshotEnd => {
             Err(Response::Failed("out of order".into()))

@@ -19,15 +19,17 @@ use super::acquaintances::Introduction;
 use super::client::ClientFactory;
 use super::frame;
 use super::link::Link;
-use super::messages::{Hello, HelloReply, Purpose, Request, Response};
-use crate::environment::Environment;
+use super::messages::{Hello, HelloReply, Request, Response};
+use crate::config::{PeerTls, StoreConfig};
 use crate::format::Formats;
 use crate::raft_types::{MemberInfo, Vote};
 use crate::records::VoteRecord;
-use crate::reign_check;
-use crate::store::{Member, MemberRole, PeerTls, Store, StoreConfig};
+use crate::replication::leadership_check;
+use crate::runtime::environment::{Environment, Purpose};
+use crate::store::Store;
+use crate::types::{Member, MemberRole};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn store(dir: &TempDir, id: u64, tls: Option<PeerTls>) -> Store {
     let mut config = StoreConfig::new(id, dir.path().join(id.to_string()));
@@ -49,7 +51,7 @@ async fn strangers_are_refused_and_harm_nobody() {
     store.initialize().await.unwrap();
     let address = store.peer_address().to_string();
     for (hello, expected) in [(hello("theirs", 1), "this is cluster \"ours\""), (hello("ours", 2), "this is member 1, not 2")] {
-        let error = Link::connect(&Environment::default(), &address, &hello, None, PATIENCE).await.err().unwrap();
+        let error = Link::connect(&Environment::default(), &address, &hello, None, TIMEOUT).await.err().unwrap();
         assert!(error.to_string().contains(expected), "{error}");
     }
     // garbage, a claim of 4 GiB, and nothing at all
@@ -59,11 +61,11 @@ async fn strangers_are_refused_and_harm_nobody() {
         stream.shutdown().await.unwrap();
         let mut answer = Vec::new();
         // closed or reset, without an answer
-        let ended = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await.unwrap();
+        let ended = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut answer)).await.unwrap();
         assert!(ended.is_err() || answer.is_empty());
     }
     // after a proper greeting, too
-    let link = Link::connect(&Environment::default(), &address, &hello("ours", 1), None, PATIENCE).await.unwrap();
+    let link = Link::connect(&Environment::default(), &address, &hello("ours", 1), None, TIMEOUT).await.unwrap();
     assert!(matches!(link.start(&Request::SnapshotEnd).await.unwrap(), Response::Failed(_)));
     for name in ["../escape", ".hidden", "a/b", ""] {
         let begin = Request::SnapshotBegin {
@@ -75,7 +77,7 @@ async fn strangers_are_refused_and_harm_nobody() {
         assert!(matches!(link.start(&begin).await.unwrap(), Response::Failed(_)), "{name:?}");
     }
     assert!(matches!(link.start(&Request::ReadIndex).await.unwrap(), Response::ReadIndex(_)));
-    store.linearizable_view(PATIENCE).await.unwrap();
+    store.linearizable_view(TIMEOUT).await.unwrap();
     store.close().await;
 }
 
@@ -85,7 +87,7 @@ async fn a_question_that_cannot_be_read_ends_its_own_connection_only() {
     let store = store(&dir, 1, None).await;
     store.initialize().await.unwrap();
     let address = store.peer_address().to_string();
-    let shared = Link::connect(&Environment::default(), &address, &hello("ours", 1), None, PATIENCE).await.unwrap();
+    let shared = Link::connect(&Environment::default(), &address, &hello("ours", 1), None, TIMEOUT).await.unwrap();
     let mut stream = TcpStream::connect(&address).await.unwrap();
     stream.write_all(&frame::encode(0, &hello("ours", 1))).await.unwrap();
     let reply = frame::read_greeting::<HelloReply>(&mut stream).await.unwrap();
@@ -93,21 +95,21 @@ async fn a_question_that_cannot_be_read_ends_its_own_connection_only() {
     // what a program of tomorrow asks
     stream.write_all(&frame::encode(1, &200_u8)).await.unwrap();
     let mut answer = Vec::new();
-    let ended = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await.unwrap();
+    let ended = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut answer)).await.unwrap();
     assert!(ended.is_err() || answer.is_empty(), "{answer:?}");
     assert!(matches!(shared.start(&Request::ReadIndex).await.unwrap(), Response::ReadIndex(_)));
     store.close().await;
 }
 
 #[tokio::test]
-async fn whether_its_leader_reigns_a_member_says_without_raft() {
+async fn whether_its_leader_still_leads_a_member_says_without_raft() {
     let dir = TempDir::new().unwrap();
     let store = store(&dir, 1, None).await;
     store.initialize().await.unwrap();
-    let link = Link::connect(&Environment::default(), &store.peer_address().to_string(), &hello("ours", 1), None, PATIENCE).await.unwrap();
+    let link = Link::connect(&Environment::default(), &store.peer_address().to_string(), &hello("ours", 1), None, TIMEOUT).await.unwrap();
     let own = store.core().log.vote().unwrap();
     assert!(own.committed && own.voted_for == 1);
-    let ask = |vote| link.start(&Request::AppendOne(reign_check::question(vote)));
+    let ask = |vote| link.start(&Request::AppendOne(leadership_check::question(vote)));
     let before = VoteRecord { term: own.term - 1, ..own };
     assert_eq!(ask(own).await.unwrap(), Response::Appended(None));
     assert_eq!(ask(before).await.unwrap(), Response::HigherVote(own));
@@ -128,7 +130,7 @@ async fn nobody_connects_before_there_is_something_to_send() {
     let address = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap().to_string();
     let node = MemberInfo { peer_address: address, ..MemberInfo::default() };
     let mut client = ClientFactory { peers: Arc::clone(&store.core().peers) }.new_client(2, &node).await;
-    let option = || RPCOption::new(PATIENCE);
+    let option = || RPCOption::new(TIMEOUT);
     let idle = client.stream_append(futures::stream::pending(), option());
     assert!(
         tokio::time::timeout(Duration::from_millis(300), idle).await.is_err(),
@@ -159,7 +161,7 @@ async fn a_peer_that_ends_connections_at_once_is_not_called_for_every_beat() {
     let mut client = ClientFactory { peers: Arc::clone(&store.core().peers) }.new_heartbeat_client(2, &node).await;
     for _ in 0..1000 {
         let beat = AppendEntriesRequest { vote: Vote::new_committed(1, 1), prev_log_id: None, entries: Vec::new(), leader_commit: None };
-        let failed = client.append_entries(beat, RPCOption::new(PATIENCE)).await;
+        let failed = client.append_entries(beat, RPCOption::new(TIMEOUT)).await;
         assert!(matches!(failed, Err(RPCError::Unreachable(_))), "{failed:?}");
     }
     let called = called.load(Ordering::Relaxed);
@@ -221,13 +223,13 @@ async fn members_talk_over_mutual_tls_and_to_nobody_else() {
     let (first, second) = (store(&dir, 1, Some(ours.tls())).await, store(&dir, 2, Some(ours.tls())).await);
     first.initialize().await.unwrap();
     let member = Member { id: 2, peer_address: second.peer_address().to_string(), api_address: String::new(), role: MemberRole::Voter };
-    first.add_member(member, PATIENCE).await.unwrap();
-    let view = second.linearizable_view(PATIENCE).await.unwrap();
+    first.add_member(member, TIMEOUT).await.unwrap();
+    let view = second.linearizable_view(TIMEOUT).await.unwrap();
     assert_eq!(view.revision(), 0);
     let address = first.peer_address().to_string();
     // no TLS, and another authority's TLS
-    assert!(Link::connect(&Environment::default(), &address, &hello("ours", 1), None, PATIENCE).await.is_err());
-    assert!(Link::connect(&Environment::default(), &address, &hello("ours", 1), Some(&Authority::new().tls()), PATIENCE).await.is_err());
+    assert!(Link::connect(&Environment::default(), &address, &hello("ours", 1), None, TIMEOUT).await.is_err());
+    assert!(Link::connect(&Environment::default(), &address, &hello("ours", 1), Some(&Authority::new().tls()), TIMEOUT).await.is_err());
     // ours, without a certificate of its own
     let mut anonymous = ours.tls();
     let mut roots = RootCertStore::empty();
@@ -239,8 +241,8 @@ async fn members_talk_over_mutual_tls_and_to_nobody_else() {
             .with_root_certificates(roots)
             .with_no_client_auth(),
     );
-    assert!(Link::connect(&Environment::default(), &address, &hello("ours", 1), Some(&anonymous), PATIENCE).await.is_err());
-    assert!(Link::connect(&Environment::default(), &address, &hello("ours", 1), Some(&ours.tls()), PATIENCE).await.is_ok());
+    assert!(Link::connect(&Environment::default(), &address, &hello("ours", 1), Some(&anonymous), TIMEOUT).await.is_err());
+    assert!(Link::connect(&Environment::default(), &address, &hello("ours", 1), Some(&ours.tls()), TIMEOUT).await.is_ok());
     first.close().await;
     second.close().await;
 }
@@ -253,7 +255,7 @@ async fn an_expired_certificate_opens_no_door_on_either_side() {
     let (good, bad) = (store(&dir, 1, Some(ours.tls())).await, store(&dir, 2, Some(expired())).await);
     for (member, shown) in [(&good, expired()), (&bad, ours.tls())] {
         let (address, hello) = (member.peer_address().to_string(), hello("ours", member.node_id()));
-        let error = Link::connect(&Environment::default(), &address, &hello, Some(&shown), PATIENCE).await.err().unwrap();
+        let error = Link::connect(&Environment::default(), &address, &hello, Some(&shown), TIMEOUT).await.err().unwrap();
         assert!(error.to_string().to_lowercase().contains("expired"), "{error}");
     }
     good.initialize().await.unwrap();

@@ -4,13 +4,13 @@ use openraft::raft::VoteRequest;
 
 use super::acquaintances::removed;
 use super::messages::Response;
-use crate::ballot;
 use crate::core::Core;
-use crate::happenings::Event;
+use crate::election::vote_refusal;
+use crate::events::Event;
 use crate::records::{LogIdRecord, VoteRecord};
 
 /// A candidate's question.
-pub(crate) struct Ballot {
+pub(crate) struct Candidacy {
     pub(crate) vote: VoteRecord,
     pub(crate) last: Option<LogIdRecord>,
     /// The leader itself wants this election.
@@ -23,14 +23,14 @@ pub(crate) struct Ballot {
 ///
 /// # Errors
 /// The answer when there is none to give.
-pub(crate) async fn cast_vote(core: &Core, ballot: Ballot) -> Result<Response, Response> {
-    let Ballot { vote, last, pre_vote, .. } = ballot;
-    let answer = decide_vote(core, ballot).await;
+pub(crate) async fn cast_vote(core: &Core, candidacy: Candidacy) -> Result<Response, Response> {
+    let Candidacy { vote, last, pre_vote, .. } = candidacy;
+    let answer = decide_vote(core, candidacy).await;
     core.config.environment.tell(vote.term, || {
         let why = match &answer {
             Ok(Response::Voted { granted: true, .. }) => None,
             Ok(Response::Voted { vote: own, last: own_last, .. }) => {
-                Some(ballot::why_refused((vote.voted_for, vote.term, last), own, *own_last))
+                Some(vote_refusal::why_refused((vote.voted_for, vote.term, last), own, *own_last))
             }
             Ok(other) => Some(format!("{other:?}")),
             Err(Response::Failed(reason)) => Some(reason.clone()),
@@ -41,8 +41,8 @@ pub(crate) async fn cast_vote(core: &Core, ballot: Ballot) -> Result<Response, R
     answer
 }
 
-async fn decide_vote(core: &Core, ballot: Ballot) -> Result<Response, Response> {
-    let Ballot { vote, last, transfer, pre_vote } = ballot;
+async fn decide_vote(core: &Core, candidacy: Candidacy) -> Result<Response, Response> {
+    let Candidacy { vote, last, transfer, pre_vote } = candidacy;
     if core.shared.is_removed(vote.voted_for) {
         return Err(Response::Failed(removed(vote.voted_for)));
     }

@@ -10,10 +10,10 @@ use tokio::sync::Notify;
 
 /// Requests on the way as long as answers come.
 const USUAL: usize = 16;
-/// Requests on the way at most. Whoever receives them must have room for as many.
+/// Requests on the way at most. The receiver must have room for as many.
 pub(crate) const MAX: usize = 64;
 /// Without an answer for so long, there is room for one more. Those beyond the usual ones last for a second.
-const PATIENCE: Duration = Duration::from_millis(20);
+const TIMEOUT: Duration = Duration::from_millis(20);
 
 /// The requests that are on the way.
 #[derive(Debug, Default)]
@@ -30,7 +30,7 @@ impl Window {
                 // the same order in every run of a simulation
                 biased;
                 () = self.room.notified() => {}
-                () = tokio::time::sleep(PATIENCE) => break,
+                () = tokio::time::sleep(TIMEOUT) => break,
             }
         }
         self.unanswered.fetch_add(1, Ordering::Relaxed);
@@ -43,7 +43,7 @@ impl Window {
     }
 }
 
-/// What `requests` yields, each asked for when there is room. Whoever takes them limits them to [`MAX`] by itself.
+/// What `requests` yields, each asked for when there is room. The caller limits them to [`MAX`] by itself.
 pub(crate) fn within<T>(requests: impl Stream<Item = T> + Unpin, window: Arc<Window>) -> impl Stream<Item = T> {
     futures::stream::unfold((requests, window), |(mut requests, window)| async move {
         window.enter().await;
@@ -89,8 +89,8 @@ mod tests {
         let round = Duration::from_secs(9);
         let left = left_after(MAX + 1, round).await;
         assert_eq!(left[..USUAL], [Duration::ZERO; USUAL]);
-        assert!(left[USUAL - 1..MAX].windows(2).all(|pair| pair[1] - pair[0] == PATIENCE), "{left:?}");
+        assert!(left[USUAL - 1..MAX].windows(2).all(|pair| pair[1] - pair[0] == TIMEOUT), "{left:?}");
         // the first answers leave more on the way than usual
-        assert_eq!(left[MAX], round + PATIENCE);
+        assert_eq!(left[MAX], round + TIMEOUT);
     }
 }

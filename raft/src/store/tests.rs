@@ -6,20 +6,20 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::*;
-use crate::command::{Cause, Guard, Op, TxnId};
-use crate::watch::{Event, EventKind};
+use crate::command::{Cause, Guard, Op, Refusal, TxnId};
+use crate::state::hub::{Event, EventKind};
 
 mod power_cut;
 
-mod departed;
 mod disaster;
 mod experiments;
 mod formats;
+mod leader_exit;
 mod membership;
 mod upkeep;
 
 /// Generous: what is awaited happens in milliseconds on an idle machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 fn put(key: &str, value: &str) -> Txn {
     let op = Op::Put { key: Bytes::from(key.to_owned()), value: Bytes::from(value.to_owned()), split: 0, terms: Vec::new() };
@@ -51,7 +51,7 @@ async fn until<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, looking).await.unwrap_or_else(|_| panic!("not in time: {what}"))
+    tokio::time::timeout(TIMEOUT, looking).await.unwrap_or_else(|_| panic!("not in time: {what}"))
 }
 
 /// Members in one process, each in its own directory.
@@ -104,7 +104,7 @@ impl Cluster {
             api_address: format!("api-{id}"),
             role: MemberRole::Voter,
         };
-        self.store(through).add_member(member, PATIENCE).await.unwrap();
+        self.store(through).add_member(member, TIMEOUT).await.unwrap();
     }
 
     async fn until_voters(&self, count: u64) {
@@ -163,14 +163,14 @@ async fn one_member_writes_reads_and_watches() {
     let store = cluster.store(1);
     assert_eq!(store.view().revision(), 0);
     let mut watcher = store.watch(b"g/things/", 0).await.unwrap();
-    let first = revision(store.txn(put("g/things/a", "1"), PATIENCE).await.unwrap());
+    let first = revision(store.txn(put("g/things/a", "1"), TIMEOUT).await.unwrap());
     assert_eq!(first, 1);
     assert_eq!(value(&store.view(), "g/things/a").as_deref(), Some("1"));
-    let second = revision(store.txn(put("g/things/a", "2"), PATIENCE).await.unwrap());
-    let third = revision(store.txn(delete("g/things/a"), PATIENCE).await.unwrap());
+    let second = revision(store.txn(put("g/things/a", "2"), TIMEOUT).await.unwrap());
+    let third = revision(store.txn(delete("g/things/a"), TIMEOUT).await.unwrap());
     let mut events: Vec<Arc<Event>> = Vec::new();
     while events.len() < 3 {
-        events.extend(tokio::time::timeout(PATIENCE, watcher.next()).await.unwrap().unwrap());
+        events.extend(tokio::time::timeout(TIMEOUT, watcher.next()).await.unwrap().unwrap());
     }
     let seen: Vec<_> = events
         .iter()
@@ -184,11 +184,11 @@ async fn one_member_writes_reads_and_watches() {
             (EventKind::Delete, third, Bytes::from("2"), Some(second)),
         ]
     );
-    assert_eq!(store.linearizable_view(PATIENCE).await.unwrap().revision(), third);
+    assert_eq!(store.linearizable_view(TIMEOUT).await.unwrap().revision(), third);
     // a delete of nothing changes nothing
-    assert_eq!(revision(store.txn(delete("g/things/a"), PATIENCE).await.unwrap()), third);
+    assert_eq!(revision(store.txn(delete("g/things/a"), TIMEOUT).await.unwrap()), third);
     // progress grows with other prefixes
-    let other = revision(store.txn(put("g/others/x", ""), PATIENCE).await.unwrap());
+    let other = revision(store.txn(put("g/others/x", ""), TIMEOUT).await.unwrap());
     assert_eq!(watcher.progress(), other);
     cluster.close_all().await;
 }
@@ -197,7 +197,7 @@ async fn one_member_writes_reads_and_watches() {
 async fn guards_are_all_or_nothing() {
     let cluster = Cluster::start(1).await;
     let store = cluster.store(1);
-    let at = revision(store.txn(put("a", "1"), PATIENCE).await.unwrap());
+    let at = revision(store.txn(put("a", "1"), TIMEOUT).await.unwrap());
     let key = |key: &str| Bytes::from(key.to_owned());
     let guarded = |guards: Vec<Guard>| Txn { guards, ops: [put("a", "2").ops, put("b", "2").ops].concat(), ..put("", "") };
     for (guards, refused) in [
@@ -208,7 +208,7 @@ async fn guards_are_all_or_nothing() {
         (vec![Guard::Present { key: key("a") }, Guard::Absent { key: key("b") }, Guard::Revision { key: key("a"), revision: at }], None),
     ] {
         let before = store.view().revision();
-        match (store.txn(guarded(guards), PATIENCE).await.unwrap(), refused) {
+        match (store.txn(guarded(guards), TIMEOUT).await.unwrap(), refused) {
             (Committed::Refused(refusal), Some((guard, actual))) => {
                 assert_eq!(refusal, Refusal { guard, actual });
                 assert_eq!(store.view().revision(), before);
@@ -228,8 +228,8 @@ async fn a_restart_keeps_everything() {
     let same = put("b", "1");
     let at = {
         let store = cluster.store(1);
-        store.txn(put("a", "1"), PATIENCE).await.unwrap();
-        revision(store.txn(same.clone(), PATIENCE).await.unwrap())
+        store.txn(put("a", "1"), TIMEOUT).await.unwrap();
+        revision(store.txn(same.clone(), TIMEOUT).await.unwrap())
     };
     cluster.close(1).await;
     cluster.open(1).await;
@@ -238,12 +238,12 @@ async fn a_restart_keeps_everything() {
     assert_eq!(value(&store.view(), "a").as_deref(), Some("1"));
     cluster.leader().await;
     // the window of outcomes survives, too
-    assert_eq!(revision(store.txn(same, PATIENCE).await.unwrap()), at);
+    assert_eq!(revision(store.txn(same, TIMEOUT).await.unwrap()), at);
     // another term, other revisions
-    assert_eq!(revision(store.txn(put("c", "1"), PATIENCE).await.unwrap()), at + crate::gaps::GAP + 1);
+    assert_eq!(revision(store.txn(put("c", "1"), TIMEOUT).await.unwrap()), at + crate::state::revision_gaps::GAP + 1);
     // and so does the history
     let mut watcher = store.watch(b"", 0).await.unwrap();
-    let events = tokio::time::timeout(PATIENCE, watcher.next()).await.unwrap().unwrap();
+    let events = tokio::time::timeout(TIMEOUT, watcher.next()).await.unwrap().unwrap();
     assert_eq!(events.iter().map(|event| event.record.key.clone()).collect::<Vec<_>>(), ["a", "b", "c"]);
     cluster.close_all().await;
 }
@@ -267,7 +267,7 @@ async fn a_crash_loses_nothing_acknowledged() {
     let cluster = Cluster::start(1).await;
     let store = cluster.store(1);
     for number in 0..100 {
-        store.txn(put(&format!("k/{number}"), "1"), PATIENCE).await.unwrap();
+        store.txn(put(&format!("k/{number}"), "1"), TIMEOUT).await.unwrap();
     }
     // nothing of this process' memory is in the copy
     let crashed = cluster.dir.path().join("crashed");
@@ -275,7 +275,7 @@ async fn a_crash_loses_nothing_acknowledged() {
     let mut config = StoreConfig::new(1, &crashed);
     config.cluster_id = "test".into();
     let again = Store::open(config).await.unwrap();
-    let view = again.linearizable_view(PATIENCE).await.unwrap();
+    let view = again.linearizable_view(TIMEOUT).await.unwrap();
     assert_eq!((view.count(b"k/"), view.range(b"", None).map(|record| record.revision).max()), (100, Some(100)));
     again.close().await;
     cluster.close_all().await;
@@ -289,12 +289,12 @@ async fn a_watcher_that_slept_reads_the_history() {
     let (transactions, keys) = (60_u64, 100);
     for number in 0..transactions {
         let ops = (0..keys).flat_map(|key| put(&format!("g/k{key:03}"), &number.to_string()).ops).collect();
-        store.txn(Txn { ops, ..put("", "") }, PATIENCE).await.unwrap();
+        store.txn(Txn { ops, ..put("", "") }, TIMEOUT).await.unwrap();
     }
     // more than a ring holds
     let mut seen = Vec::new();
     while seen.len() < usize::try_from(transactions * keys).unwrap() {
-        let events = tokio::time::timeout(PATIENCE, slow.next()).await.unwrap().unwrap();
+        let events = tokio::time::timeout(TIMEOUT, slow.next()).await.unwrap().unwrap();
         let (first, last) = (events.first().unwrap().revision, events.last().unwrap().revision);
         let whole = events.iter().filter(|event| event.revision == first).count() == usize::try_from(keys).unwrap();
         assert!(whole && events.len() % usize::try_from(keys).unwrap() == 0, "{first}..{last} is cut");
@@ -321,21 +321,21 @@ async fn a_full_disk_refuses_writes_and_recovers() {
         async move {
             let store = Store::open(StoreConfig::new(1, path)).await.unwrap();
             store.initialize().await.unwrap();
-            store.txn(put("a", "1"), PATIENCE).await.unwrap();
+            store.txn(put("a", "1"), TIMEOUT).await.unwrap();
             std::fs::write(&filled, vec![1_u8; 120 << 20]).unwrap();
             let refused = loop {
-                match store.txn(put("b", "1"), PATIENCE).await {
+                match store.txn(put("b", "1"), TIMEOUT).await {
                     Ok(_) => tokio::time::sleep(Duration::from_millis(20)).await,
                     Err(error) => break error,
                 }
             };
             assert!(matches!(&refused, StoreError::ReadOnly(reason) if reason.contains("make room")), "{refused:?}");
-            let unready = store.ready(PATIENCE).await;
+            let unready = store.ready(TIMEOUT).await;
             assert!(matches!(&unready, Err(StoreError::ReadOnly(reason)) if reason.contains("make room")), "{unready:?}");
             // reads go on
-            assert_eq!(value(&store.linearizable_view(PATIENCE).await.unwrap(), "a").as_deref(), Some("1"));
+            assert_eq!(value(&store.linearizable_view(TIMEOUT).await.unwrap(), "a").as_deref(), Some("1"));
             std::fs::remove_file(&filled).unwrap();
-            while store.txn(put("c", "1"), PATIENCE).await.is_err() {
+            while store.txn(put("c", "1"), TIMEOUT).await.is_err() {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
             // completely full at once, before anybody has looked: raft stops on this member, the process does not
@@ -345,7 +345,7 @@ async fn a_full_disk_refuses_writes_and_recovers() {
             // an open file would keep its room
             drop(ballast);
             let refused = loop {
-                match store.txn(put("d", &"x".repeat(1 << 20)), PATIENCE).await {
+                match store.txn(put("d", &"x".repeat(1 << 20)), TIMEOUT).await {
                     // what was on its way to the disk may be there
                     Ok(_) | Err(StoreError::OutcomeUnknown) => {}
                     Err(error) => break error,
@@ -361,7 +361,7 @@ async fn a_full_disk_refuses_writes_and_recovers() {
             store.close().await;
         }
     });
-    let result = tokio::time::timeout(PATIENCE, result).await;
+    let result = tokio::time::timeout(TIMEOUT, result).await;
     mount(&["umount", "-l"]);
     result.unwrap().unwrap();
 }
@@ -424,7 +424,7 @@ async fn a_damaged_state_is_built_again_from_a_whole_log_or_refused() {
         };
         let store = Store::open(config(&cluster)).await.unwrap();
         for number in 0..200 {
-            store.txn(put(&format!("k/{number:03}"), &"v".repeat(value_bytes)), PATIENCE).await.unwrap();
+            store.txn(put(&format!("k/{number:03}"), &"v".repeat(value_bytes)), TIMEOUT).await.unwrap();
         }
         if !rebuilt {
             until("the log is purged", || (store.status().purged > 0).then_some(())).await;
@@ -435,7 +435,7 @@ async fn a_damaged_state_is_built_again_from_a_whole_log_or_refused() {
         match Store::open(config(&cluster)).await {
             Ok(store) => {
                 assert!(rebuilt, "damage was not noticed");
-                let view = store.linearizable_view(PATIENCE).await.unwrap();
+                let view = store.linearizable_view(TIMEOUT).await.unwrap();
                 assert_eq!((view.count(b"k/"), view.range(b"", None).map(|record| record.revision).max()), (200, Some(last)));
                 store.close().await;
             }
@@ -453,11 +453,11 @@ async fn every_member_writes_and_reads_its_own_and_others_writes() {
     for round in 0..5 {
         for id in 1..=3 {
             let key = format!("k/{id}");
-            revision(cluster.store(id).txn(put(&key, &round.to_string()), PATIENCE).await.unwrap());
+            revision(cluster.store(id).txn(put(&key, &round.to_string()), TIMEOUT).await.unwrap());
             // read your own write, locally
             assert_eq!(value(&cluster.store(id).view(), &key), Some(round.to_string()));
             for reader in 1..=3 {
-                let view = cluster.store(reader).linearizable_view(PATIENCE).await.unwrap();
+                let view = cluster.store(reader).linearizable_view(TIMEOUT).await.unwrap();
                 assert_eq!(value(&view, &key), Some(round.to_string()), "member {reader} reads what member {id} wrote");
             }
         }
@@ -473,13 +473,13 @@ async fn every_member_writes_and_reads_its_own_and_others_writes() {
 async fn writes_go_on_when_the_leader_goes_and_it_catches_up() {
     let mut cluster = Cluster::start(3).await;
     let old = cluster.leader().await;
-    cluster.store(old).txn(put("before", "1"), PATIENCE).await.unwrap();
+    cluster.store(old).txn(put("before", "1"), TIMEOUT).await.unwrap();
     cluster.close(old).await;
     let survivor = *cluster.stores.keys().next().unwrap();
     for number in 0..20 {
-        cluster.store(survivor).txn(put(&format!("n/{number}"), "1"), PATIENCE).await.unwrap();
+        cluster.store(survivor).txn(put(&format!("n/{number}"), "1"), TIMEOUT).await.unwrap();
     }
-    let view = cluster.store(survivor).linearizable_view(PATIENCE).await.unwrap();
+    let view = cluster.store(survivor).linearizable_view(TIMEOUT).await.unwrap();
     assert_eq!(value(&view, "before").as_deref(), Some("1"));
     assert_eq!(view.count(b"n/"), 20);
     cluster.open(old).await;
@@ -492,12 +492,12 @@ async fn writes_go_on_when_the_leader_goes_and_it_catches_up() {
 async fn a_lagging_member_is_brought_back_by_a_snapshot() {
     let mut cluster = Cluster::start_with(3, |config| config.snapshot_after_entries = 20).await;
     let lagging = cluster.follower().await;
-    cluster.store(lagging).txn(put("first", "1"), PATIENCE).await.unwrap();
+    cluster.store(lagging).txn(put("first", "1"), TIMEOUT).await.unwrap();
     let mut watcher_start = 0;
     cluster.close(lagging).await;
     let writer = *cluster.stores.keys().next().unwrap();
     for number in 0..200 {
-        let at = revision(cluster.store(writer).txn(put(&format!("n/{:03}", number % 50), &number.to_string()), PATIENCE).await.unwrap());
+        let at = revision(cluster.store(writer).txn(put(&format!("n/{:03}", number % 50), &number.to_string()), TIMEOUT).await.unwrap());
         if number == 100 {
             watcher_start = at;
         }
@@ -514,7 +514,7 @@ async fn a_lagging_member_is_brought_back_by_a_snapshot() {
     let mut watcher = cluster.store(lagging).watch(b"n/", watcher_start).await.unwrap();
     let mut revisions = Vec::new();
     while revisions.last() != Some(&(watcher_start + 99)) {
-        let events = tokio::time::timeout(PATIENCE, watcher.next()).await.unwrap().unwrap();
+        let events = tokio::time::timeout(TIMEOUT, watcher.next()).await.unwrap().unwrap();
         revisions.extend(events.iter().map(|event| event.revision));
     }
     assert_eq!(revisions, (watcher_start + 1..=watcher_start + 99).collect::<Vec<_>>());
@@ -522,7 +522,7 @@ async fn a_lagging_member_is_brought_back_by_a_snapshot() {
     cluster.close(lagging).await;
     cluster.open(lagging).await;
     cluster.until_equal().await;
-    cluster.store(lagging).txn(put("last", "1"), PATIENCE).await.unwrap();
+    cluster.store(lagging).txn(put("last", "1"), TIMEOUT).await.unwrap();
     cluster.close_all().await;
 }
 
@@ -530,21 +530,21 @@ async fn a_lagging_member_is_brought_back_by_a_snapshot() {
 async fn a_retry_is_applied_once_wherever_it_is_sent() {
     let mut cluster = Cluster::start(3).await;
     let txn = put("a", "1");
-    let first = cluster.store(1).txn(txn.clone(), PATIENCE).await.unwrap();
+    let first = cluster.store(1).txn(txn.clone(), TIMEOUT).await.unwrap();
     for id in 1..=3 {
-        assert_eq!(cluster.store(id).txn(txn.clone(), PATIENCE).await.unwrap(), first);
+        assert_eq!(cluster.store(id).txn(txn.clone(), TIMEOUT).await.unwrap(), first);
     }
     // a refusal is remembered, too: the world has changed, the answer has not
     let refused = Txn { guards: vec![Guard::Absent { key: Bytes::from("a") }], ..put("b", "1") };
-    let answer = cluster.store(2).txn(refused.clone(), PATIENCE).await.unwrap();
+    let answer = cluster.store(2).txn(refused.clone(), TIMEOUT).await.unwrap();
     assert!(matches!(answer, Committed::Refused(_)));
-    cluster.store(2).txn(delete("a"), PATIENCE).await.unwrap();
-    assert_eq!(cluster.store(3).txn(refused, PATIENCE).await.unwrap(), answer);
+    cluster.store(2).txn(delete("a"), TIMEOUT).await.unwrap();
+    assert_eq!(cluster.store(3).txn(refused, TIMEOUT).await.unwrap(), answer);
     // by another leader, too
     let leader = cluster.leader().await;
     cluster.close(leader).await;
     let survivor = *cluster.stores.keys().next().unwrap();
-    assert_eq!(cluster.store(survivor).txn(txn, PATIENCE).await.unwrap(), first);
+    assert_eq!(cluster.store(survivor).txn(txn, TIMEOUT).await.unwrap(), first);
     cluster.close_all().await;
 }
 
@@ -554,21 +554,21 @@ async fn leadership_moves_and_the_old_term_is_fenced() {
     let old = cluster.leader().await;
     let old_term = cluster.store(old).leadership().borrow().term;
     let fenced = |key: &str| Txn { guards: vec![Guard::Term(old_term)], ..put(key, "1") };
-    revision(cluster.store(old).txn(fenced("in term"), PATIENCE).await.unwrap());
-    let heir = cluster.follower().await;
+    revision(cluster.store(old).txn(fenced("in term"), TIMEOUT).await.unwrap());
+    let successor = cluster.follower().await;
     // asked of a member that may not lead
-    let asked = *cluster.stores.keys().find(|id| **id != old && **id != heir).unwrap();
-    cluster.store(asked).transfer_leadership(Some(heir)).await.unwrap();
-    until("the heir is established", || cluster.store(heir).leadership().borrow().established.then_some(())).await;
+    let asked = *cluster.stores.keys().find(|id| **id != old && **id != successor).unwrap();
+    cluster.store(asked).transfer_leadership(Some(successor)).await.unwrap();
+    until("the successor is established", || cluster.store(successor).leadership().borrow().established.then_some(())).await;
     // the deposed leader's late write, under a new id
-    let late = cluster.store(old).txn(fenced("late"), PATIENCE).await.unwrap();
+    let late = cluster.store(old).txn(fenced("late"), TIMEOUT).await.unwrap();
     assert_eq!(late, Committed::Refused(Refusal { guard: 0, actual: None }));
     assert_eq!(value(&cluster.store(old).view(), "late"), None);
     until("the old leader knows", || (!cluster.store(old).leadership().borrow().established).then_some(())).await;
     cluster.close_all().await;
 }
 
-/// Whoever was asked and saw the new leader before the old one's answer asked the new leader, too.
+/// A member that was asked and saw the new leader before the old one's answer asked the new leader, too.
 #[tokio::test]
 async fn a_hand_over_to_anybody_is_one_election() {
     let cluster = Cluster::start(3).await;
@@ -576,7 +576,7 @@ async fn a_hand_over_to_anybody_is_one_election() {
         let old = cluster.leader().await;
         let before = *cluster.store(old).leadership().borrow();
         cluster.store(asked).transfer_leadership(None).await.unwrap();
-        let new = until("somebody is established", || {
+        let new = until("a new leader is established", || {
             let now: Vec<_> = cluster.stores.values().map(|store| *store.leadership().borrow()).collect();
             let agreed = now.iter().all(|of| (of.term, of.leader) == (now[0].term, now[0].leader));
             now.into_iter().find(|of| agreed && of.established)
@@ -594,7 +594,7 @@ async fn members_come_and_go() {
     let leader = cluster.leader().await;
     // through a follower, the leader itself
     let other = cluster.follower().await;
-    cluster.store(other).remove_member(leader, PATIENCE).await.unwrap();
+    cluster.store(other).remove_member(leader, TIMEOUT).await.unwrap();
     cluster.close(leader).await;
     cluster.until_voters(2).await;
     // of two, the last living one cannot be left alone with a dead one
@@ -608,12 +608,12 @@ async fn members_come_and_go() {
     assert_eq!(cluster.store(leader).status().members.len(), 2);
     // the leader may notice only now how long the other was silent: until it has heard it, it refuses at once
     let written = async {
-        while let Err(error) = cluster.store(leader).txn(put("a", "1"), PATIENCE).await {
+        while let Err(error) = cluster.store(leader).txn(put("a", "1"), TIMEOUT).await {
             assert!(matches!(error, StoreError::Unavailable(_) | StoreError::OutcomeUnknown), "{error:?}");
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, written).await.expect("the group has a quorum again");
+    tokio::time::timeout(TIMEOUT, written).await.expect("the group has a quorum again");
     // a new member under a new id, with its addresses changed afterwards
     cluster.open(7).await;
     cluster.join(follower, 7).await;
@@ -624,7 +624,7 @@ async fn members_come_and_go() {
         api_address: "elsewhere".into(),
         role: MemberRole::Voter,
     };
-    cluster.store(follower).add_member(moved.clone(), PATIENCE).await.unwrap();
+    cluster.store(follower).add_member(moved.clone(), TIMEOUT).await.unwrap();
     until("everybody knows the new address", || cluster.stores.values().all(|store| store.status().members.contains(&moved)).then_some(()))
         .await;
     cluster.until_equal().await;
@@ -640,7 +640,7 @@ async fn watchers_miss_nothing_and_see_nothing_twice() {
             for number in 0..150 {
                 let key = format!("g/p{}/n{}/k{}", number % 2, id % 2, number % 7);
                 let txn = if number % 5 == 4 { delete(&key) } else { put(&key, &format!("{id}-{number}")) };
-                store.txn(txn, PATIENCE).await.unwrap();
+                store.txn(txn, TIMEOUT).await.unwrap();
             }
         })
     });
@@ -684,10 +684,10 @@ async fn watchers_miss_nothing_and_see_nothing_twice() {
     for writer in writers.collect::<Vec<_>>() {
         writer.await.unwrap();
     }
-    let last = cluster.store(1).linearizable_view(PATIENCE).await.unwrap().revision();
+    let last = cluster.store(1).linearizable_view(TIMEOUT).await.unwrap().revision();
     end.send_replace(Some(last));
     for watcher in watchers {
-        let (store, prefix, model) = tokio::time::timeout(PATIENCE, watcher).await.unwrap().unwrap();
+        let (store, prefix, model) = tokio::time::timeout(TIMEOUT, watcher).await.unwrap().unwrap();
         let view = store.view();
         let listed: BTreeMap<_, _> =
             view.range(prefix.as_bytes(), None).map(|record| (record.key.clone(), (record.value.clone(), record.revision))).collect();
@@ -707,10 +707,10 @@ async fn the_past_can_be_read_until_it_is_compacted() {
         let key = format!("k/{}", number % 6);
         if number % 4 == 3 && state.contains_key(&key) {
             state.remove(&key);
-            store.txn(delete(&key), PATIENCE).await.unwrap();
+            store.txn(delete(&key), TIMEOUT).await.unwrap();
         } else {
             state.insert(key.clone(), number.to_string());
-            store.txn(put(&key, &number.to_string()), PATIENCE).await.unwrap();
+            store.txn(put(&key, &number.to_string()), TIMEOUT).await.unwrap();
         }
         states.push(state);
     }
@@ -739,11 +739,11 @@ async fn the_past_can_be_read_until_it_is_compacted() {
     // keys whose row was compacted while they were current are history again after a change
     let at = store.view().revision();
     for number in 0..6 {
-        store.txn(put(&format!("k/{number}"), "new"), PATIENCE).await.unwrap();
+        store.txn(put(&format!("k/{number}"), "new"), TIMEOUT).await.unwrap();
     }
     check(store.range_at(b"k/", at).await.unwrap(), usize::try_from(at).unwrap());
     let mut watcher = store.watch(b"k/", at).await.unwrap();
-    let events = tokio::time::timeout(PATIENCE, watcher.next()).await.unwrap().unwrap();
+    let events = tokio::time::timeout(TIMEOUT, watcher.next()).await.unwrap().unwrap();
     for event in events {
         let key = String::from_utf8(event.record.key.to_vec()).unwrap();
         let before = event.previous.as_ref().map(|record| String::from_utf8(record.value.to_vec()).unwrap());
@@ -756,7 +756,7 @@ async fn the_past_can_be_read_until_it_is_compacted() {
 async fn old_history_is_forgotten_by_itself() {
     let cluster = Cluster::start_with(1, |config| config.history_retention = Duration::from_millis(200)).await;
     let store = cluster.store(1);
-    let at = revision(store.txn(put("a", "1"), PATIENCE).await.unwrap());
+    let at = revision(store.txn(put("a", "1"), TIMEOUT).await.unwrap());
     until("the history is compacted", || (store.core().shared.compacted() >= at).then_some(())).await;
     assert_eq!(store.watch(b"", 0).await.err().unwrap(), WatchError::Compacted { asked: 0, oldest: at });
     assert_eq!(value(&store.view(), "a").as_deref(), Some("1"));
@@ -776,7 +776,7 @@ async fn history_keeps_its_size_and_the_newest_of_it() {
     let mut last = 0;
     for number in 0..60 {
         let command = Command::new(put(&format!("k/{}", number % 7), &"x".repeat(4 << 10)), Durability::Disk, 0, far);
-        let applied = store.core().propose(records::encode(&command).into(), 0, clock::deadline(PATIENCE)).await.unwrap();
+        let applied = store.core().propose(records::encode(&command).into(), 0, clock::deadline(TIMEOUT)).await.unwrap();
         last = revision(applied);
     }
     assert!(store.core().shared.history_bytes() > 0);
@@ -786,7 +786,7 @@ async fn history_keeps_its_size_and_the_newest_of_it() {
     // no more than needed: about a dozen of the newest are there
     assert!((last - 16..last - 10).contains(&oldest), "{oldest} of {last}");
     let mut watcher = store.watch(b"", oldest).await.unwrap();
-    let first = tokio::time::timeout(PATIENCE, watcher.next()).await.unwrap().unwrap()[0].revision;
+    let first = tokio::time::timeout(TIMEOUT, watcher.next()).await.unwrap().unwrap()[0].revision;
     assert_eq!(first, oldest + 1);
     // what is counted is what is there, also after a restart
     let counted = store.core().shared.history_bytes();
@@ -798,7 +798,7 @@ async fn history_keeps_its_size_and_the_newest_of_it() {
 #[tokio::test]
 async fn an_idle_group_syncs_nothing() {
     let cluster = Cluster::start(3).await;
-    cluster.store(1).txn(put("a", "1"), PATIENCE).await.unwrap();
+    cluster.store(1).txn(put("a", "1"), TIMEOUT).await.unwrap();
     cluster.until_equal().await;
     // what is committed may still be on its way to one member's disk
     let leader = cluster.leader().await;
@@ -834,24 +834,24 @@ async fn without_a_quorum_nothing_is_promised() {
     for id in 1..=3 {
         let expected = format!("member {id} (127.0.0.1:");
         let asked = clock::now();
-        let error = store.txn(put("a", "1"), PATIENCE).await.unwrap_err();
+        let error = store.txn(put("a", "1"), TIMEOUT).await.unwrap_err();
         assert!(asked.elapsed() < Duration::from_secs(1), "{:?}", asked.elapsed());
         assert!(matches!(&error, StoreError::Unavailable(reason) if reason.contains(&expected) == (id != follower)), "{error:?}");
-        let error = store.linearizable_view(PATIENCE).await.err().unwrap();
+        let error = store.linearizable_view(TIMEOUT).await.err().unwrap();
         assert!(matches!(&error, StoreError::Unavailable(reason) if reason.contains("1 of 3 voters")), "{error:?}");
     }
-    assert!(matches!(store.ready(PATIENCE).await, Err(StoreError::Unavailable(_))));
+    assert!(matches!(store.ready(TIMEOUT).await, Err(StoreError::Unavailable(_))));
     // one more makes a quorum
     let other = (1..=3).find(|id| *id != follower).unwrap();
     cluster.open(other).await;
     until("the member knows that, too", || cluster.store(follower).status().no_quorum.is_none().then_some(())).await;
-    cluster.store(follower).ready(PATIENCE).await.unwrap();
-    revision(cluster.store(follower).txn(put("a", "1"), PATIENCE).await.unwrap());
+    cluster.store(follower).ready(TIMEOUT).await.unwrap();
+    revision(cluster.store(follower).txn(put("a", "1"), TIMEOUT).await.unwrap());
     cluster.close_all().await;
 }
 
 #[tokio::test]
-async fn whoever_knows_a_new_leader_takes_writes_at_once() {
+async fn a_member_that_knows_a_new_leader_takes_writes_at_once() {
     let mut cluster = Cluster::start(3).await;
     let (leader, survivor) = (cluster.leader().await, cluster.follower().await);
     // the leader goes last: there is no quorum any more that could elect another one
@@ -864,13 +864,13 @@ async fn whoever_knows_a_new_leader_takes_writes_at_once() {
     let before = store.status().term;
     store.campaign().await.unwrap();
     let known = || {
-        // one look at a time: whoever changes it meanwhile waits for the first, and lets no second one pass
+        // one look at a time: a task that changes it meanwhile waits for the first, and lets no second one pass
         let known = *store.leadership().borrow();
         known.leader.filter(|_| known.term > before)
     };
     until("it knows a new leader", known).await;
     // what it knew before is not held against the write
-    revision(store.txn(put("a", "1"), PATIENCE).await.unwrap());
+    revision(store.txn(put("a", "1"), TIMEOUT).await.unwrap());
     cluster.close_all().await;
 }
 
@@ -896,9 +896,9 @@ async fn a_leader_without_followers_says_so_instead_of_waiting() {
     let store = cluster.store(leader);
     // it was the leader when this came, so nobody knows what will become of it
     let asked = clock::now();
-    let error = store.txn(put("a", "1"), PATIENCE).await.unwrap_err();
+    let error = store.txn(put("a", "1"), TIMEOUT).await.unwrap_err();
     assert!(matches!(error, StoreError::Unavailable(_) | StoreError::OutcomeUnknown), "{error:?}");
-    let error = store.txn(put("b", "1"), PATIENCE).await.unwrap_err();
+    let error = store.txn(put("b", "1"), TIMEOUT).await.unwrap_err();
     assert!(matches!(&error, StoreError::Unavailable(reason) if reason.contains("missing: member")), "{error:?}");
     assert!(asked.elapsed() < Duration::from_secs(20), "{:?}", asked.elapsed());
     cluster.close_all().await;
@@ -910,10 +910,10 @@ async fn a_leader_elected_just_now_does_not_take_silence_for_death() {
     let voters = [1, 2, 3].into();
     for _ in 0..5 {
         let old = cluster.leader().await;
-        let heir = cluster.follower().await;
-        cluster.store(old).transfer_leadership(Some(heir)).await.unwrap();
-        cluster.store(heir).core().keeps_quorum_without(&voters, old).await.unwrap();
-        until("the heir is established", || cluster.store(heir).leadership().borrow().established.then_some(())).await;
+        let successor = cluster.follower().await;
+        cluster.store(old).transfer_leadership(Some(successor)).await.unwrap();
+        cluster.store(successor).core().keeps_quorum_without(&voters, old).await.unwrap();
+        until("the successor is established", || cluster.store(successor).leadership().borrow().established.then_some(())).await;
     }
     cluster.close_all().await;
 }
@@ -925,16 +925,16 @@ async fn a_closed_store_says_so_and_watches_end() {
     let mut watcher = store.watch(b"", 0).await.unwrap();
     let waiting = tokio::spawn(async move { watcher.next().await });
     cluster.close(1).await;
-    assert_eq!(tokio::time::timeout(PATIENCE, waiting).await.unwrap().unwrap().err(), Some(WatchError::Closed));
-    assert_eq!(store.txn(put("a", "1"), PATIENCE).await, Err(StoreError::Closed));
-    assert_eq!(store.linearizable_view(PATIENCE).await.err(), Some(StoreError::Closed));
+    assert_eq!(tokio::time::timeout(TIMEOUT, waiting).await.unwrap().unwrap().err(), Some(WatchError::Closed));
+    assert_eq!(store.txn(put("a", "1"), TIMEOUT).await, Err(StoreError::Closed));
+    assert_eq!(store.linearizable_view(TIMEOUT).await.err(), Some(StoreError::Closed));
     assert_eq!(store.watch(b"", 0).await.err(), Some(WatchError::Closed));
 }
 
 #[tokio::test]
 async fn a_transaction_that_is_too_large_is_refused() {
     let cluster = Cluster::start(1).await;
-    let error = cluster.store(1).txn(put("a", &"x".repeat(TXN_BYTES_MAX)), PATIENCE).await.unwrap_err();
+    let error = cluster.store(1).txn(put("a", &"x".repeat(TXN_BYTES_MAX)), TIMEOUT).await.unwrap_err();
     assert!(matches!(error, StoreError::RequestTooLarge { limit_bytes: TXN_BYTES_MAX, .. }), "{error:?}");
     cluster.close_all().await;
 }
@@ -946,8 +946,8 @@ fn the_store_works_from_a_runtime_without_timers() {
         let dir = TempDir::new().unwrap();
         let store = Store::open(StoreConfig::new(1, dir.path())).await.unwrap();
         store.initialize().await.unwrap();
-        revision(store.txn(put("a", "1"), PATIENCE).await.unwrap());
-        assert_eq!(value(&store.linearizable_view(PATIENCE).await.unwrap(), "a").as_deref(), Some("1"));
+        revision(store.txn(put("a", "1"), TIMEOUT).await.unwrap());
+        assert_eq!(value(&store.linearizable_view(TIMEOUT).await.unwrap(), "a").as_deref(), Some("1"));
         assert!(matches!(store.view_at_least(99, Duration::from_millis(50)).await, Err(StoreError::TooLarge { asked: 99, current: 1 })));
         store.close().await;
     });

@@ -4,8 +4,9 @@ use std::path::{Path, PathBuf};
 
 use super::*;
 use crate::backup::{self, BackupError, BackupHeader};
+use crate::recover;
 use crate::restore::{REVISIONS_SKIPPED, restore};
-use crate::{recover, watch::WatchError};
+use crate::state::hub::WatchError;
 
 /// Writes a backup of `store` to a file.
 async fn back_up(store: &Store, path: &Path) -> BackupHeader {
@@ -41,13 +42,13 @@ async fn a_backup_from_any_member_is_one_moment_of_a_cluster_that_goes_on() {
                 last += 1;
                 // both keys always have the same value
                 let ops = [put("left", &last.to_string()).ops, put("right", &last.to_string()).ops].concat();
-                revision(store.txn(Txn { ops, ..put("", "") }, PATIENCE).await.unwrap());
+                revision(store.txn(Txn { ops, ..put("", "") }, TIMEOUT).await.unwrap());
             }
         })
     };
     let dir = TempDir::new().unwrap();
     for id in 1..=3 {
-        let seen = cluster.store(1).linearizable_view(PATIENCE).await.unwrap();
+        let seen = cluster.store(1).linearizable_view(TIMEOUT).await.unwrap();
         until("something was written", || (cluster.store(1).view().revision() > seen.revision()).then_some(())).await;
         let acknowledged = cluster.store(1).view().revision();
         let file = dir.path().join(format!("{id}.backup"));
@@ -61,7 +62,7 @@ async fn a_backup_from_any_member_is_one_moment_of_a_cluster_that_goes_on() {
         let restored = dir.path().join(id.to_string());
         assert_eq!(restore(&file, &restored, "new", &mut ignore).unwrap(), header);
         let store = open(&restored, id, "new").await;
-        let view = store.linearizable_view(PATIENCE).await.unwrap();
+        let view = store.linearizable_view(TIMEOUT).await.unwrap();
         assert!(value(&view, "left").is_some() && value(&view, "left") == value(&view, "right"));
         let past = cluster.store(1).range_at(b"", header.revision).await.unwrap();
         let dump = |records: Vec<Arc<Record>>| records.iter().map(|r| (r.key.clone(), r.value.clone(), r.revision)).collect::<Vec<_>>();
@@ -77,11 +78,11 @@ async fn a_backup_from_any_member_is_one_moment_of_a_cluster_that_goes_on() {
 async fn a_restored_cluster_goes_on_where_no_revision_repeats() {
     let cluster = Cluster::start(3).await;
     let kept = put("kept", "1");
-    let at = revision(cluster.store(1).txn(kept.clone(), PATIENCE).await.unwrap());
+    let at = revision(cluster.store(1).txn(kept.clone(), TIMEOUT).await.unwrap());
     let dir = TempDir::new().unwrap();
     let (file, restored) = (dir.path().join("backup"), dir.path().join("store"));
     let header = back_up(cluster.store(2), &file).await;
-    let lost = revision(cluster.store(1).txn(put("lost", "1"), PATIENCE).await.unwrap());
+    let lost = revision(cluster.store(1).txn(put("lost", "1"), TIMEOUT).await.unwrap());
     cluster.close_all().await;
     restore(&file, &restored, "new", &mut ignore).unwrap();
     let mut cluster =
@@ -89,12 +90,12 @@ async fn a_restored_cluster_goes_on_where_no_revision_repeats() {
     std::fs::rename(&restored, cluster.dir.path().join("2")).unwrap();
     cluster.open(2).await;
     let store = cluster.store(2);
-    let view = store.linearizable_view(PATIENCE).await.unwrap();
+    let view = store.linearizable_view(TIMEOUT).await.unwrap();
     assert_eq!(view.get(b"kept").unwrap().revision, at);
     assert_eq!(value(&view, "lost"), None);
     // a retry from before is still answered, and what comes is far beyond what was
-    assert_eq!(revision(store.txn(kept, PATIENCE).await.unwrap()), at);
-    let next = revision(store.txn(put("next", "1"), PATIENCE).await.unwrap());
+    assert_eq!(revision(store.txn(kept, TIMEOUT).await.unwrap()), at);
+    let next = revision(store.txn(put("next", "1"), TIMEOUT).await.unwrap());
     assert!(next > header.revision + REVISIONS_SKIPPED);
     assert!(next > lost);
     for from in [0, at, lost] {
@@ -102,8 +103,8 @@ async fn a_restored_cluster_goes_on_where_no_revision_repeats() {
     }
     // a change of what was there before the backup can be watched
     let mut watcher = store.watch(b"", next).await.unwrap();
-    store.txn(delete("kept"), PATIENCE).await.unwrap();
-    let events = tokio::time::timeout(PATIENCE, watcher.next()).await.unwrap().unwrap();
+    store.txn(delete("kept"), TIMEOUT).await.unwrap();
+    let events = tokio::time::timeout(TIMEOUT, watcher.next()).await.unwrap().unwrap();
     assert_eq!((events[0].kind, events[0].previous.as_ref().unwrap().revision), (EventKind::Delete, at));
     // it grows again, but not by those that were members of the old cluster
     for id in [4, 5] {
@@ -115,7 +116,7 @@ async fn a_restored_cluster_goes_on_where_no_revision_repeats() {
     cluster.open(1).await;
     let member =
         Member { id: 1, peer_address: cluster.store(1).peer_address().to_string(), api_address: String::new(), role: MemberRole::Voter };
-    let refused = cluster.store(2).add_member(member, PATIENCE).await.unwrap_err();
+    let refused = cluster.store(2).add_member(member, TIMEOUT).await.unwrap_err();
     assert!(refused.to_string().contains("member 1 was removed"), "{refused}");
     cluster.close_all().await;
 }
@@ -123,7 +124,7 @@ async fn a_restored_cluster_goes_on_where_no_revision_repeats() {
 #[tokio::test]
 async fn a_backup_that_is_not_as_it_was_written_is_refused() {
     let cluster = Cluster::start(1).await;
-    revision(cluster.store(1).txn(put("a", "1"), PATIENCE).await.unwrap());
+    revision(cluster.store(1).txn(put("a", "1"), TIMEOUT).await.unwrap());
     let dir = TempDir::new().unwrap();
     let good = dir.path().join("good");
     back_up(cluster.store(1), &good).await;
@@ -178,7 +179,7 @@ async fn a_backup_without_a_quorum_says_that_it_may_lack_something() {
 async fn a_survivor_goes_on_alone_with_everything_it_has() {
     let mut cluster = Cluster::start(3).await;
     for number in 0..20 {
-        revision(cluster.store(1).txn(put(&format!("k/{number}"), "1"), PATIENCE).await.unwrap());
+        revision(cluster.store(1).txn(put(&format!("k/{number}"), "1"), TIMEOUT).await.unwrap());
     }
     cluster.until_equal().await;
     let before = cluster.store(2).view();
@@ -206,9 +207,9 @@ async fn a_survivor_goes_on_alone_with_everything_it_has() {
     cluster.adjust = |config| config.cluster_id = "recovered".into();
     cluster.open(2).await;
     let store = cluster.store(2);
-    let view = store.linearizable_view(PATIENCE).await.unwrap();
+    let view = store.linearizable_view(TIMEOUT).await.unwrap();
     assert_eq!(view.range(b"", None).count(), before.range(b"", None).count());
-    let next = revision(store.txn(put("next", "1"), PATIENCE).await.unwrap());
+    let next = revision(store.txn(put("next", "1"), TIMEOUT).await.unwrap());
     assert!(next > before.revision() + REVISIONS_SKIPPED);
     assert_eq!(store.status().members.iter().map(|member| member.id).collect::<Vec<_>>(), [2]);
     for id in [1, 3] {
@@ -219,7 +220,7 @@ async fn a_survivor_goes_on_alone_with_everything_it_has() {
     cluster.join(2, 4).await;
     cluster.until_voters(2).await;
     let old = Member { id: 3, peer_address: "127.0.0.1:1".into(), api_address: String::new(), role: MemberRole::Voter };
-    assert!(cluster.store(4).add_member(old, PATIENCE).await.unwrap_err().to_string().contains("member 3 was removed"));
+    assert!(cluster.store(4).add_member(old, TIMEOUT).await.unwrap_err().to_string().contains("member 3 was removed"));
     cluster.until_equal().await;
     cluster.close_all().await;
 }

@@ -1,9 +1,9 @@
 //! Each fault does what it says, and heals by itself; other timers come and go while the member stays open.
 
 use super::*;
+use crate::election::idle_heartbeat::Activity;
+use crate::events::{Event as Happened, Happenings};
 use crate::experiment::{Direction, FaultKind, Problem, Timers};
-use crate::happenings::{Event as Happened, Happenings};
-use crate::lull::Activity;
 
 /// Long enough for a busy machine to see it, short enough to wait for its end.
 const LASTS: Duration = Duration::from_secs(3);
@@ -33,12 +33,12 @@ async fn until_happens<T>(happenings: &mut Happenings, what: &str, wanted: impl 
             }
         }
     };
-    tokio::time::timeout(PATIENCE, waiting).await.unwrap_or_else(|_| panic!("did not happen: {what}"))
+    tokio::time::timeout(TIMEOUT, waiting).await.unwrap_or_else(|_| panic!("did not happen: {what}"))
 }
 
 async fn write_takes(store: &Store, key: &str) -> Duration {
     let begun = clock::now();
-    store.txn(put(key, "v"), PATIENCE).await.unwrap();
+    store.txn(put(key, "v"), TIMEOUT).await.unwrap();
     clock::since(begun)
 }
 
@@ -49,7 +49,7 @@ async fn a_member_that_is_cut_off_misses_what_happens_and_disturbs_nobody() {
     let term = cluster.store(leader).status().term;
     let mut happenings = cluster.store(follower).happenings();
     let id = begin(cluster.store(follower), Fault::new(FaultKind::Drop, LONG)).await;
-    cluster.store(leader).txn(put("k", "v"), PATIENCE).await.unwrap();
+    cluster.store(leader).txn(put("k", "v"), TIMEOUT).await.unwrap();
     until_happens(&mut happenings, "it misses the leader", |event| (*event == Happened::HeartbeatMissed { peer: leader }).then_some(()))
         .await;
     assert_eq!(value(&cluster.store(follower).view(), "k"), None);
@@ -102,14 +102,14 @@ async fn a_fault_of_one_peer_and_one_direction_leaves_the_others_alone() {
     })
     .await;
     assert!(why.contains(&format!("counts on member {leader}")), "{why}");
-    let Committed::At(revision) = cluster.store(leader).txn(put("k", "v"), PATIENCE).await.unwrap() else { panic!("refused") };
-    cluster.store(other).view_at_least(revision, PATIENCE).await.unwrap();
+    let Committed::At(revision) = cluster.store(leader).txn(put("k", "v"), TIMEOUT).await.unwrap() else { panic!("refused") };
+    cluster.store(other).view_at_least(revision, TIMEOUT).await.unwrap();
     assert!(cluster.store(deaf).view().revision() < revision);
     cluster.store(leader).end_fault(id, "a test").unwrap();
     assert_eq!(cluster.store(leader).end_fault(id, "a test"), Err(ExperimentError::NotFound(id)));
     until_happens(&mut happenings, "it hears the leader", |event| (*event == Happened::HeartbeatHeard { peer: leader }).then_some(()))
         .await;
-    cluster.store(deaf).view_at_least(revision, PATIENCE).await.unwrap();
+    cluster.store(deaf).view_at_least(revision, TIMEOUT).await.unwrap();
     cluster.close_all().await;
 }
 
@@ -125,7 +125,7 @@ async fn a_lost_answer_holds_back_no_read_for_long() {
     until_happens(&mut happenings, "it misses the leader", |event| (*event == Happened::HeartbeatMissed { peer: leader }).then_some(()))
         .await;
     cluster.store(leader).end_faults("a test");
-    tokio::time::timeout(PATIENCE, reading).await.expect("it asks again").unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, reading).await.expect("it asks again").unwrap().unwrap();
     cluster.close_all().await;
 }
 
@@ -142,7 +142,7 @@ async fn late_answers_delay_a_commit() {
     for id in (1..=3).filter(|id| *id != leader) {
         assert_eq!(cluster.store(id).end_faults("a test").len(), 1);
     }
-    cluster.store(leader).txn(put("k", "w"), PATIENCE).await.unwrap();
+    cluster.store(leader).txn(put("k", "w"), TIMEOUT).await.unwrap();
     cluster.until_equal().await;
     cluster.close_all().await;
 }
@@ -151,7 +151,7 @@ async fn late_answers_delay_a_commit() {
 async fn doubled_lost_and_overtaken_messages_change_no_outcome() {
     let cluster = Cluster::start(3).await;
     let follower = cluster.follower().await;
-    let before = cluster.store(follower).linearizable_view(PATIENCE).await.unwrap().revision();
+    let before = cluster.store(follower).linearizable_view(TIMEOUT).await.unwrap().revision();
     let some = |kind, probability| Fault { probability: Some(probability), ..Fault::new(kind, LONG) };
     for store in cluster.stores.values() {
         begin(store, some(FaultKind::Duplicate, 1.0)).await;
@@ -161,7 +161,7 @@ async fn doubled_lost_and_overtaken_messages_change_no_outcome() {
     for number in 0..30 {
         // an unclear outcome is repeated under the same id
         let txn = put(&format!("k{number}"), "v");
-        let deadline = clock::deadline(PATIENCE);
+        let deadline = clock::deadline(TIMEOUT);
         while cluster.store(follower).txn(txn.clone(), Duration::from_secs(2)).await.is_err() {
             assert!(clock::now() < deadline, "write {number} was never acknowledged");
         }
@@ -169,7 +169,7 @@ async fn doubled_lost_and_overtaken_messages_change_no_outcome() {
     for store in cluster.stores.values() {
         assert_eq!(store.end_faults("a test").len(), 3);
     }
-    let view = cluster.store(follower).linearizable_view(PATIENCE).await.unwrap();
+    let view = cluster.store(follower).linearizable_view(TIMEOUT).await.unwrap();
     let records: Vec<_> = view.range(b"k", None).map(|record| record.revision).collect();
     assert_eq!(records.len(), 30);
     assert!(view.revision() >= before + 30);
@@ -183,14 +183,14 @@ async fn doubled_lost_and_overtaken_messages_change_no_outcome() {
 async fn a_paused_leader_is_replaced_and_promises_nothing() {
     let cluster = Cluster::start(3).await;
     let old = cluster.leader().await;
-    cluster.store(old).txn(put("k", "old"), PATIENCE).await.unwrap();
+    cluster.store(old).txn(put("k", "old"), TIMEOUT).await.unwrap();
     let id = begin(cluster.store(old), Fault::new(FaultKind::Pause, LONG)).await;
     let successor = until("another leads", || {
         let stores = cluster.stores.iter().filter(|(id, _)| **id != old);
         stores.into_iter().find(|(_, store)| store.leadership().borrow().established).map(|(id, _)| *id)
     })
     .await;
-    cluster.store(successor).txn(put("k", "new"), PATIENCE).await.unwrap();
+    cluster.store(successor).txn(put("k", "new"), TIMEOUT).await.unwrap();
     let paused = cluster.store(old);
     // it still believes that it leads: what it says must be none of what it does not know
     assert_eq!(paused.leadership().borrow().leader, Some(old));
@@ -204,7 +204,7 @@ async fn a_paused_leader_is_replaced_and_promises_nothing() {
     assert_eq!(paused.status().faults.len(), 1);
     paused.end_fault(id, "a test").unwrap();
     until("it follows", || (paused.leadership().borrow().leader.is_some_and(|leader| leader != old)).then_some(())).await;
-    let view = paused.linearizable_view(PATIENCE).await.unwrap();
+    let view = paused.linearizable_view(TIMEOUT).await.unwrap();
     assert_eq!(value(&view, "k").as_deref(), Some("new"));
     cluster.close_all().await;
 }
@@ -218,7 +218,7 @@ async fn a_paused_member_goes_on_by_itself() {
     let took = write_takes(store, "k").await;
     assert!(took >= Duration::from_millis(600), "{took:?}");
     until_healed(store).await;
-    assert_eq!(value(&store.linearizable_view(PATIENCE).await.unwrap(), "k").as_deref(), Some("v"));
+    assert_eq!(value(&store.linearizable_view(TIMEOUT).await.unwrap(), "k").as_deref(), Some("v"));
     cluster.close_all().await;
 }
 
@@ -235,7 +235,7 @@ async fn a_slow_disk_is_slow_until_it_heals() {
     let id = begin(store, Fault { delay_ms: Some(60_000), for_ms: 60_000, ..slow }).await;
     let writing = tokio::spawn({
         let store = store.clone();
-        async move { store.txn(put("b", "v"), PATIENCE).await }
+        async move { store.txn(put("b", "v"), TIMEOUT).await }
     });
     until("the write is in the log", || (store.status().last_log > store.status().committed).then_some(())).await;
     store.end_fault(id, "a test").unwrap();
@@ -265,7 +265,7 @@ async fn nonsense_is_refused_with_every_field() {
 async fn other_timers_come_and_go_while_the_member_stays_open() {
     let cluster = Cluster::start(3).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    cluster.store(leader).txn(put("before", "v"), PATIENCE).await.unwrap();
+    cluster.store(leader).txn(put("before", "v"), TIMEOUT).await.unwrap();
     let configured = cluster.store(follower).experiments().timers;
     assert_eq!(configured.ends_in_ms, None);
     let change = TimersChange {
@@ -293,8 +293,8 @@ async fn other_timers_come_and_go_while_the_member_stays_open() {
     .await;
     assert_eq!(told, (wanted, "a test".to_owned()));
     // watchers and writers on it go on
-    cluster.store(follower).txn(put("during", "v"), PATIENCE).await.unwrap();
-    let events = tokio::time::timeout(PATIENCE, watcher.next()).await.unwrap().unwrap();
+    cluster.store(follower).txn(put("during", "v"), TIMEOUT).await.unwrap();
+    let events = tokio::time::timeout(TIMEOUT, watcher.next()).await.unwrap().unwrap();
     assert_eq!(events.iter().map(|event| event.record.key.clone()).collect::<Vec<_>>(), ["during"]);
     assert_eq!(cluster.store(leader).status().term, term);
     // the leader hands over before
@@ -304,12 +304,12 @@ async fn other_timers_come_and_go_while_the_member_stays_open() {
         cluster.stores.iter().find(leads).map(|(id, _)| *id)
     })
     .await;
-    cluster.store(successor).txn(put("after", "v"), PATIENCE).await.unwrap();
+    cluster.store(successor).txn(put("after", "v"), TIMEOUT).await.unwrap();
     until("the old leader follows", || value(&cluster.store(leader).view(), "after")).await;
     // and the configured ones come back by themselves
     until("the configured timers are back", || (cluster.store(follower).experiments().timers == configured).then_some(())).await;
     assert_eq!(cluster.store(leader).experiments().timers.timers, wanted, "there they last longer");
-    cluster.store(follower).txn(put("again", "v"), PATIENCE).await.unwrap();
+    cluster.store(follower).txn(put("again", "v"), TIMEOUT).await.unwrap();
     cluster.until_equal().await;
     cluster.close_all().await;
 }
@@ -318,7 +318,7 @@ async fn other_timers_come_and_go_while_the_member_stays_open() {
 async fn the_last_change_of_timers_counts() {
     let cluster = Cluster::start(1).await;
     let store = cluster.store(1);
-    store.txn(put("k", "v"), PATIENCE).await.unwrap();
+    store.txn(put("k", "v"), TIMEOUT).await.unwrap();
     let change = TimersChange { election_max_ms: Some(900), for_ms: 300, ..TimersChange::default() };
     store.change_timers(change, "a test").await.unwrap();
     let longer = TimersChange { election_max_ms: Some(1000), for_ms: 2000, ..TimersChange::default() };
@@ -331,21 +331,21 @@ async fn the_last_change_of_timers_counts() {
     .await;
     assert_eq!((back, store.experiments().timers.ends_in_ms), (store.core().config.timers(), None));
     // alone it leads again, over the same log and state
-    assert_eq!(value(&store.linearizable_view(PATIENCE).await.unwrap(), "k").as_deref(), Some("v"));
-    store.txn(put("k", "w"), PATIENCE).await.unwrap();
+    assert_eq!(value(&store.linearizable_view(TIMEOUT).await.unwrap(), "k").as_deref(), Some("v"));
+    store.txn(put("k", "w"), TIMEOUT).await.unwrap();
     cluster.close_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn in_a_lull_nobody_is_elected_while_another_one_hears_the_leader() {
-    // in a lull the leader speaks every 1.5 s, and raft's lease lasts for 0.8 s
+async fn while_idle_nobody_is_elected_while_another_one_hears_the_leader() {
+    // while nothing is written the leader speaks every 1.5 s, and raft's lease lasts for 0.8 s
     let cluster = Cluster::start_with(3, |config| config.heartbeat = Duration::from_millis(300)).await;
     let (leader, deaf) = (cluster.leader().await, cluster.follower().await);
     let other = (1..=3).find(|id| ![leader, deaf].contains(id)).unwrap();
     let term = cluster.store(leader).status().term;
     for id in 1..=3 {
         let quiet = || (*cluster.store(id).core().activity.lock() == Activity::Quiet).then_some(());
-        until("a lull begins", quiet).await;
+        until("an idle period begins", quiet).await;
     }
     let mut happenings = cluster.store(deaf).happenings();
     begin(cluster.store(leader), Fault { peer: Some(deaf), ..Fault::new(FaultKind::Drop, LONG) }).await;
@@ -364,7 +364,7 @@ async fn in_a_lull_nobody_is_elected_while_another_one_hears_the_leader() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn without_pre_vote_whoever_comes_back_raises_the_term() {
+async fn without_pre_vote_a_member_that_comes_back_raises_the_term() {
     let cluster = Cluster::start(3).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
     let change = TimersChange { pre_vote: Some(false), for_ms: 600_000, ..TimersChange::default() };
@@ -377,16 +377,16 @@ async fn without_pre_vote_whoever_comes_back_raises_the_term() {
     until("the others are in a later term", || (cluster.store(leader).status().term >= term + 2).then_some(())).await;
     // a member that had lost its quorum believes so for a moment longer
     let writing = async {
-        while cluster.store(cluster.leader().await).txn(put("k", "v"), PATIENCE).await.is_err() {
+        while cluster.store(cluster.leader().await).txn(put("k", "v"), TIMEOUT).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, writing).await.unwrap();
+    tokio::time::timeout(TIMEOUT, writing).await.unwrap();
     cluster.close_all().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_election_is_told_by_whoever_asks_and_whoever_answers() {
+async fn an_election_is_told_by_those_that_ask_and_those_that_answer() {
     let cluster = Cluster::start(3).await;
     let (leader, candidate) = (cluster.leader().await, cluster.follower().await);
     let other = (1..=3).find(|id| ![leader, candidate].contains(id)).unwrap();

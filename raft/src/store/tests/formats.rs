@@ -2,10 +2,12 @@
 
 use super::*;
 use crate::command::Command;
+use crate::format::Formats;
 use crate::network::acquaintances::Introduction;
 use crate::network::link::Link;
-use crate::network::messages::{Append, Hello, Purpose, Request, Response};
+use crate::network::messages::{Append, Hello, Request, Response};
 use crate::records::{EntryRecord, LogIdRecord, PayloadRecord, VoteRecord};
+use crate::runtime::environment::Purpose;
 
 /// A version that no program of today reads.
 const UNKNOWN: u8 = 9;
@@ -24,24 +26,24 @@ async fn neighbouring_releases_form_a_group_and_distant_ones_say_who_is_to_be_up
     })
     .await;
     for id in 1..=3 {
-        revision(cluster.store(id).txn(put(&format!("k/{id}"), "1"), PATIENCE).await.unwrap());
+        revision(cluster.store(id).txn(put(&format!("k/{id}"), "1"), TIMEOUT).await.unwrap());
     }
     // either kind leads
     for id in [3, 1] {
         cluster.store(2).transfer_leadership(Some(id)).await.unwrap();
         until("it leads", || cluster.store(id).leadership().borrow().established.then_some(())).await;
-        revision(cluster.store(2).txn(put("led", &id.to_string()), PATIENCE).await.unwrap());
+        revision(cluster.store(2).txn(put("led", &id.to_string()), TIMEOUT).await.unwrap());
     }
     cluster.until_equal().await;
     // one that is two releases ahead gets nothing and harms nobody
     cluster.open(4).await;
     let member =
         Member { id: 4, peer_address: cluster.store(4).peer_address().to_string(), api_address: String::new(), role: MemberRole::Voter };
-    cluster.store(1).add_member(member, PATIENCE).await.unwrap();
+    cluster.store(1).add_member(member, TIMEOUT).await.unwrap();
     let reason = until("the leader says so", || cluster.store(1).status().refused.get(&4).cloned()).await;
     assert!(reason.contains("reads 1 to 2: upgrade"), "{reason}");
     assert_eq!(cluster.store(4).status().last_log, 0);
-    revision(cluster.store(1).txn(put("still", "1"), PATIENCE).await.unwrap());
+    revision(cluster.store(1).txn(put("still", "1"), TIMEOUT).await.unwrap());
     cluster.close_all().await;
 }
 
@@ -78,7 +80,7 @@ async fn entries_of_a_newer_program_do_not_enter_the_log() {
     let store = cluster.store(1);
     let introduction = Introduction { log: 9, formats: Formats::OURS };
     let hello = Hello { cluster_id: "test".into(), from: 9, to: 1, purpose: Purpose::Replication, introduction };
-    let link = Link::connect(&store.core().config.environment, &store.peer_address().to_string(), &hello, None, PATIENCE).await.unwrap();
+    let link = Link::connect(&store.core().config.environment, &store.peer_address().to_string(), &hello, None, TIMEOUT).await.unwrap();
     let entry = EntryRecord { log_id: LogIdRecord { term: 1, index: 0 }, payload: PayloadRecord::Command(newer_command()) };
     let vote = VoteRecord { term: 1, voted_for: 9, committed: true };
     let append = Append { vote, previous: None, entries: vec![entry], committed: None };
@@ -98,7 +100,7 @@ async fn a_leader_takes_no_command_that_it_cannot_read() {
     let core = cluster.store(1).core();
     let answer = core.propose_as_leader(newer_command(), 0, true).await;
     assert!(matches!(&answer, Response::Failed(reason) if reason.contains("cannot read format version 9")), "{answer:?}");
-    revision(cluster.store(1).txn(put("a", "1"), PATIENCE).await.unwrap());
+    revision(cluster.store(1).txn(put("a", "1"), TIMEOUT).await.unwrap());
     cluster.close_all().await;
 }
 
@@ -106,7 +108,7 @@ async fn a_leader_takes_no_command_that_it_cannot_read() {
 async fn what_a_newer_program_has_written_is_left_as_it_is() {
     for (database, family, key) in [("log", "meta", crate::keys::LOG_VOTE), ("state/000001", "meta", crate::keys::STATE_META)] {
         let mut cluster = Cluster::start(1).await;
-        revision(cluster.store(1).txn(put("a", "1"), PATIENCE).await.unwrap());
+        revision(cluster.store(1).txn(put("a", "1"), TIMEOUT).await.unwrap());
         cluster.close(1).await;
         let dir = cluster.dir.path().join("1");
         let set_version = |version: u8| {
@@ -128,7 +130,7 @@ async fn what_a_newer_program_has_written_is_left_as_it_is() {
         // the newer program finds everything
         set_version(Formats::OURS.written);
         let store = Store::open(config).await.unwrap();
-        assert_eq!(value(&store.linearizable_view(PATIENCE).await.unwrap(), "a").as_deref(), Some("1"), "{database}");
+        assert_eq!(value(&store.linearizable_view(TIMEOUT).await.unwrap(), "a").as_deref(), Some("1"), "{database}");
         store.close().await;
     }
 }

@@ -13,7 +13,7 @@ fn writer(name: &'static str, store: Store, stop: tokio_util::sync::Cancellation
                 break;
             }
             let key = format!("{name}/{number}");
-            match store.txn(put(&key, "1"), PATIENCE).await {
+            match store.txn(put(&key, "1"), TIMEOUT).await {
                 Ok(committed) => {
                     revision(committed);
                     acknowledged.insert(key);
@@ -42,7 +42,7 @@ async fn the_group_grows_to_five_and_shrinks_to_one_while_clients_write() {
     // the leader goes, too, wherever it is
     cluster.store(cluster.leader().await).transfer_leadership(Some(4)).await.unwrap();
     for (id, left) in [(4, 4), (5, 3), (3, 2), (2, 1)] {
-        cluster.store(1).remove_member(id, PATIENCE).await.unwrap();
+        cluster.store(1).remove_member(id, TIMEOUT).await.unwrap();
         cluster.close(id).await;
         cluster.until_voters(left).await;
     }
@@ -56,7 +56,7 @@ async fn the_group_grows_to_five_and_shrinks_to_one_while_clients_write() {
     assert!(acknowledged.len() > 100, "{}", acknowledged.len());
     cluster.close(1).await;
     cluster.open(1).await;
-    let view = cluster.store(1).linearizable_view(PATIENCE).await.unwrap();
+    let view = cluster.store(1).linearizable_view(TIMEOUT).await.unwrap();
     let lost: Vec<_> = acknowledged.iter().filter(|key| value(&view, key).is_none()).collect();
     assert!(lost.is_empty(), "{lost:?}");
     cluster.close_all().await;
@@ -68,11 +68,11 @@ async fn a_removal_that_would_lose_the_quorum_is_refused_with_the_reason() {
     let leader = cluster.leader().await;
     let others: Vec<NodeId> = (1..=3).filter(|id| *id != leader).collect();
     cluster.close(others[0]).await;
-    let refused = cluster.store(leader).remove_member(others[1], PATIENCE).await.unwrap_err();
+    let refused = cluster.store(leader).remove_member(others[1], TIMEOUT).await.unwrap_err();
     let expected = format!("without member {} only 1 of 2 voters would answer, 2 are needed", others[1]);
     assert_eq!(refused, StoreError::Unavailable(expected));
     // the dead one may go, and a new one take its place
-    cluster.store(leader).remove_member(others[0], PATIENCE).await.unwrap();
+    cluster.store(leader).remove_member(others[0], TIMEOUT).await.unwrap();
     cluster.open(4).await;
     cluster.join(leader, 4).await;
     cluster.until_voters(3).await;
@@ -82,7 +82,7 @@ async fn a_removal_that_would_lose_the_quorum_is_refused_with_the_reason() {
 #[tokio::test]
 async fn a_member_that_lost_its_log_votes_no_more() {
     let mut cluster = Cluster::start(3).await;
-    revision(cluster.store(1).txn(put("a", "1"), PATIENCE).await.unwrap());
+    revision(cluster.store(1).txn(put("a", "1"), TIMEOUT).await.unwrap());
     cluster.until_equal().await;
     cluster.close(3).await;
     let dir = cluster.dir.path().join("3");
@@ -102,16 +102,16 @@ async fn a_member_that_lost_its_log_votes_no_more() {
     let other = if leader == 1 { 2 } else { 1 };
     cluster.close(other).await;
     until("the quorum is lost", || cluster.store(leader).status().no_quorum).await;
-    assert!(matches!(cluster.store(leader).txn(put("b", "1"), PATIENCE).await, Err(StoreError::Unavailable(_))));
+    assert!(matches!(cluster.store(leader).txn(put("b", "1"), TIMEOUT).await, Err(StoreError::Unavailable(_))));
     assert_eq!(cluster.store(3).view().revision(), 0);
     cluster.open(other).await;
     // in its place comes one with a new id
     let removed = async {
-        while cluster.store(other).remove_member(3, PATIENCE).await.is_err() {
+        while cluster.store(other).remove_member(3, TIMEOUT).await.is_err() {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(PATIENCE, removed).await.expect("it is removed");
+    tokio::time::timeout(TIMEOUT, removed).await.expect("it is removed");
     cluster.close(3).await;
     cluster.open(4).await;
     cluster.join(other, 4).await;
@@ -125,7 +125,7 @@ async fn a_removed_member_never_comes_back_under_its_id() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
     let gone = cluster.follower().await;
-    cluster.store(leader).remove_member(gone, PATIENCE).await.unwrap();
+    cluster.store(leader).remove_member(gone, TIMEOUT).await.unwrap();
     until("the others know", || {
         let mut others = cluster.stores.iter().filter(|(id, _)| **id != gone);
         others.all(|(_, store)| store.core().shared.is_removed(gone)).then_some(())
@@ -141,7 +141,7 @@ async fn a_removed_member_never_comes_back_under_its_id() {
         api_address: String::new(),
         role: MemberRole::Voter,
     };
-    let refused = cluster.store(leader).add_member(again, PATIENCE).await.unwrap_err();
+    let refused = cluster.store(leader).add_member(again, TIMEOUT).await.unwrap_err();
     assert!(matches!(&refused, StoreError::Unavailable(reason) if reason.contains(&format!("member {gone} was removed"))), "{refused:?}");
     until("it hears why", || cluster.store(gone).status().refused.values().find(|reason| reason.contains("was removed")).cloned()).await;
     assert_eq!(cluster.store(leader).status().term, term);

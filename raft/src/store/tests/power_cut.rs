@@ -39,11 +39,11 @@ impl Cluster {
     }
 
     async fn put_volatile(&self, through: NodeId, key: &str, value: &str) -> Revision {
-        revision(self.store(through).txn_with(put(key, value), Durability::Memory, PATIENCE).await.unwrap())
+        revision(self.store(through).txn_with(put(key, value), Durability::Memory, TIMEOUT).await.unwrap())
     }
 
     async fn put(&self, through: NodeId, key: &str, value: &str) -> Revision {
-        revision(self.store(through).txn(put(key, value), PATIENCE).await.unwrap())
+        revision(self.store(through).txn(put(key, value), TIMEOUT).await.unwrap())
     }
 
     fn doubts(&self) -> Vec<NodeId> {
@@ -78,7 +78,7 @@ async fn volatile_writes_are_ordinary_but_for_the_sync() {
     }
     // a guard holds for them, too
     let stale = Txn { guards: vec![Guard::Revision { key: "lease".into(), revision: last - 1 }], ..put("lease", "stale") };
-    let refused = cluster.store(2).txn_with(stale, Durability::Memory, PATIENCE).await.unwrap();
+    let refused = cluster.store(2).txn_with(stale, Durability::Memory, TIMEOUT).await.unwrap();
     assert!(matches!(refused, Committed::Refused(_)), "{refused:?}");
     assert_eq!(syncs(&cluster), before);
     // an orderly stop keeps them
@@ -90,7 +90,7 @@ async fn volatile_writes_are_ordinary_but_for_the_sync() {
         cluster.open(id).await;
     }
     assert_eq!(cluster.doubts(), Vec::<NodeId>::new());
-    let view = cluster.store(2).linearizable_view(PATIENCE).await.unwrap();
+    let view = cluster.store(2).linearizable_view(TIMEOUT).await.unwrap();
     assert_eq!((value(&view, "lease"), view.get(b"lease").map(|record| record.revision)), (Some("1".into()), Some(last)));
     cluster.close_all().await;
 }
@@ -104,7 +104,7 @@ async fn a_killed_process_loses_nothing() {
     cluster.cut_power(1).await;
     cluster.open(1).await;
     assert_eq!(cluster.doubts(), Vec::<NodeId>::new());
-    let view = cluster.store(1).linearizable_view(PATIENCE).await.unwrap();
+    let view = cluster.store(1).linearizable_view(TIMEOUT).await.unwrap();
     assert_eq!(value(&view, "lease").as_deref(), Some("kept"));
     cluster.close_all().await;
 }
@@ -154,22 +154,22 @@ async fn all_machines_lose_their_power_and_only_volatile_writes_are_lost() {
     assert_eq!(leader, None);
     cluster.open(3).await;
     cluster.until_sure().await;
-    let view = cluster.store(1).linearizable_view(PATIENCE).await.unwrap();
+    let view = cluster.store(1).linearizable_view(TIMEOUT).await.unwrap();
     assert_eq!(value(&view, "kept").as_deref(), Some("on disk"));
     assert_eq!(value(&view, "lease").as_deref(), Some("newer"));
-    // the revision that the cut has taken is given to nobody, and whoever has seen it begins anew
+    // the revision that the cut has taken is given to nobody, and a client that has seen it begins anew
     assert!(view.revision() > lost);
     let store = cluster.store(2);
     let stale = Txn { guards: vec![Guard::Revision { key: "lease".into(), revision: lost }], ..put("lease", "stale") };
-    assert!(matches!(store.txn(stale, PATIENCE).await.unwrap(), Committed::Refused(_)));
+    assert!(matches!(store.txn(stale, TIMEOUT).await.unwrap(), Committed::Refused(_)));
     let oldest = view.revision();
     assert_eq!(store.watch(b"", lost).await.err().unwrap(), WatchError::Compacted { asked: lost, oldest });
     assert_eq!(store.range_at(b"", lost).await.unwrap_err(), StoreError::Compacted { asked: lost, oldest });
-    // whoever has not loses nothing
+    // one that has not loses nothing
     let mut watcher = store.watch(b"", lost - 1).await.unwrap();
     let after = cluster.put(2, "after", "the cut").await;
     assert!(after > oldest);
-    let events = tokio::time::timeout(PATIENCE, watcher.next()).await.unwrap().unwrap();
+    let events = tokio::time::timeout(TIMEOUT, watcher.next()).await.unwrap().unwrap();
     assert_eq!(events.iter().map(|event| event.revision).collect::<Vec<_>>(), [after]);
     cluster.until_equal().await;
     cluster.close_all().await;
@@ -195,7 +195,7 @@ async fn a_member_that_the_group_went_on_without_starts_over() {
     cluster.put(1, "after", "again").await;
     cluster.open(3).await;
     until("the third stops", || cluster.store(3).status().read_only).await;
-    assert_eq!(value(&cluster.store(1).linearizable_view(PATIENCE).await.unwrap(), "lease"), None);
+    assert_eq!(value(&cluster.store(1).linearizable_view(TIMEOUT).await.unwrap(), "lease"), None);
     cluster.close(3).await;
     cluster.open(3).await;
     cluster.until_sure().await;
@@ -217,9 +217,9 @@ async fn a_watch_from_a_lost_revision_ends_when_the_member_learns_of_the_loss() 
     cluster.boots += 1;
     cluster.cut_power(1).await;
     cluster.open(1).await;
-    // whoever has seen it may come back before there is a leader, or after
+    // a client that has seen it may come back before there is a leader, or after
     let ended = match cluster.store(1).watch(b"", lost).await {
-        Ok(mut watcher) => tokio::time::timeout(PATIENCE, watcher.next()).await.unwrap().unwrap_err(),
+        Ok(mut watcher) => tokio::time::timeout(TIMEOUT, watcher.next()).await.unwrap().unwrap_err(),
         Err(error) => error,
     };
     assert!(matches!(ended, WatchError::Compacted { asked, .. } if asked == lost), "{ended:?}");

@@ -1,8 +1,8 @@
 //! What members do by themselves: the log stays small, and a clock that is not needed rests.
 
 use super::*;
+use crate::events::Event as Happened;
 use crate::experiment::FaultKind;
-use crate::happenings::Event as Happened;
 
 /// Bytes of a value that is large beside all that is written with it.
 const LARGE_BYTES: usize = 16 << 10;
@@ -14,7 +14,7 @@ async fn what_is_kept_of_the_log_is_bounded_by_its_bytes() {
     let store = cluster.store(1);
     let value = "v".repeat(LARGE_BYTES);
     for number in 0..400 {
-        store.txn(put(&format!("n/{:02}", number % 4), &value), PATIENCE).await.unwrap();
+        store.txn(put(&format!("n/{:02}", number % 4), &value), TIMEOUT).await.unwrap();
     }
     let kept_bytes = || {
         let status = store.status();
@@ -35,7 +35,7 @@ async fn a_snapshot_that_was_outgrown_while_it_was_made_is_followed_by_another()
     // far more than the limit at once, and nothing afterwards
     for number in 0..800 {
         let (store, write) = (store.clone(), put(&format!("n/{:02}", number % 4), &value));
-        writes.spawn(async move { store.txn(write, PATIENCE).await });
+        writes.spawn(async move { store.txn(write, TIMEOUT).await });
     }
     writes.join_all().await.into_iter().collect::<Result<Vec<_>, _>>().unwrap();
     until("the log is purged", || {
@@ -51,7 +51,7 @@ async fn forgetting_goes_on_while_what_is_to_be_forgotten_is_on_its_way_to_a_maj
     const ROWS: u64 = 3_000;
     // late answers elect nobody
     let cluster = Cluster::start_with(3, |config| {
-        (config.election_min, config.election_max) = (PATIENCE * 10, PATIENCE * 20);
+        (config.election_min, config.election_max) = (TIMEOUT * 10, TIMEOUT * 20);
         config.history_retention = Duration::from_secs(2);
     })
     .await;
@@ -60,12 +60,12 @@ async fn forgetting_goes_on_while_what_is_to_be_forgotten_is_on_its_way_to_a_maj
     let mut writes = tokio::task::JoinSet::new();
     for number in 0..ROWS {
         let store = store.clone();
-        writes.spawn(async move { store.txn(put(&format!("n/{number:04}"), "v"), PATIENCE).await.map(revision) });
+        writes.spawn(async move { store.txn(put(&format!("n/{number:04}"), "v"), TIMEOUT).await.map(revision) });
     }
     let revisions = writes.join_all().await.into_iter().collect::<Result<Vec<_>, _>>().unwrap();
     let (last, last_log) = (revisions.into_iter().max().unwrap(), store.status().last_log);
     // more than three slices take
-    let slow = Fault { delay_ms: Some(300), ..Fault::new(FaultKind::Delay, PATIENCE) };
+    let slow = Fault { delay_ms: Some(300), ..Fault::new(FaultKind::Delay, TIMEOUT) };
     store.begin_fault(slow, "a test").await.unwrap();
     until("more is to be forgotten while some is on its way", || {
         let status = store.status();
@@ -82,7 +82,7 @@ async fn forgetting_goes_on_while_what_is_to_be_forgotten_is_on_its_way_to_a_maj
 async fn clocks_rest_while_the_leader_is_heard_and_tick_when_it_is_not() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let ticking = |cluster: &Cluster| cluster.stores.values().filter(|store| store.core().seat.ticks()).count();
+    let ticking = |cluster: &Cluster| cluster.stores.values().filter(|store| store.core().raft_core.ticks()).count();
     until("all clocks rest", || (ticking(&cluster) == 0).then_some(())).await;
     let term = cluster.store(leader).status().term;
     // longer than any time-out: that nothing happens cannot be waited for
@@ -96,7 +96,7 @@ async fn clocks_rest_while_the_leader_is_heard_and_tick_when_it_is_not() {
     assert_eq!(id, leader);
     cluster.close(leader).await;
     cluster.open(leader).await;
-    until("the clock ticks", || cluster.store(leader).core().seat.ticks().then_some(())).await;
+    until("the clock ticks", || cluster.store(leader).core().raft_core.ticks().then_some(())).await;
     cluster.close_all().await;
 }
 
@@ -118,11 +118,11 @@ async fn until_beats(store: &Store, what: &str, wanted: std::ops::Range<Duration
 async fn a_leader_speaks_seldom_while_nothing_is_written_and_its_silence_is_noticed() {
     let cluster = Cluster::start(3).await;
     let (leader, follower) = (cluster.leader().await, cluster.follower().await);
-    let (usual, seldom) = (Duration::from_millis(50)..Duration::from_millis(200), Duration::from_millis(200)..PATIENCE);
+    let (usual, seldom) = (Duration::from_millis(50)..Duration::from_millis(200), Duration::from_millis(200)..TIMEOUT);
     until_beats(cluster.store(follower), "it speaks seldom", seldom.clone()).await;
     let writing = async {
         loop {
-            cluster.store(leader).txn(put("k", "v"), PATIENCE).await.unwrap();
+            cluster.store(leader).txn(put("k", "v"), TIMEOUT).await.unwrap();
             tokio::time::sleep(Duration::from_millis(700)).await;
         }
     };
@@ -131,7 +131,7 @@ async fn a_leader_speaks_seldom_while_nothing_is_written_and_its_silence_is_noti
         () = writing => {}
     }
     until_beats(cluster.store(follower), "it speaks seldom", seldom).await;
-    cluster.store(leader).begin_fault(Fault::new(FaultKind::Pause, PATIENCE), "a test").await.unwrap();
+    cluster.store(leader).begin_fault(Fault::new(FaultKind::Pause, TIMEOUT), "a test").await.unwrap();
     let leadership = cluster.store(follower).leadership();
     until("another one leads", || leadership.borrow().leader.filter(|other| *other != leader)).await;
     cluster.close_all().await;
@@ -146,13 +146,13 @@ async fn a_new_member_needs_one_snapshot_however_much_is_written_meanwhile() {
             // some of them are in files for large values
             for number in 0_u64.. {
                 let value = if number % 4 == 0 { "v".repeat(LARGE_BYTES) } else { "v".into() };
-                store.txn(put(&format!("n/{}", number % 10), &value), PATIENCE).await.unwrap();
+                store.txn(put(&format!("n/{}", number % 10), &value), TIMEOUT).await.unwrap();
             }
         })
     };
     until("the log is purged", || (cluster.store(1).status().purged > 0).then_some(())).await;
     // so that more is written while a snapshot is on its way than is usually kept
-    let slow = Fault { delay_ms: Some(30), ..Fault::new(FaultKind::Delay, PATIENCE) };
+    let slow = Fault { delay_ms: Some(30), ..Fault::new(FaultKind::Delay, TIMEOUT) };
     cluster.store(1).begin_fault(slow, "a test").await.unwrap();
     cluster.open(2).await;
     let mut happenings = cluster.store(2).happenings();
@@ -172,7 +172,7 @@ async fn a_new_member_needs_one_snapshot_however_much_is_written_meanwhile() {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, following).await.expect("it follows");
+    tokio::time::timeout(TIMEOUT, following).await.expect("it follows");
     writer.abort();
     assert_eq!(snapshots.len(), 1, "it got one snapshot after the other: {snapshots:?}");
     cluster.store(1).end_faults("a test");

@@ -1,0 +1,64 @@
+//! Who leads, as raft says it, for all other parts of the member.
+
+use std::sync::Arc;
+
+use openraft::ServerState;
+use tokio::sync::watch;
+
+use crate::election::quorum;
+use crate::network::client::Peers;
+use crate::raft_types::Metrics;
+use crate::runtime::raft_core::RaftCore;
+use crate::types::Leadership;
+
+/// Publishes who leads, who votes, and what openraft's core knows to be applied, until raft ends for good. With another leader it is not
+/// said any more that there is no quorum: one has elected it.
+pub(crate) async fn follow_raft(
+    raft_core: Arc<RaftCore>,
+    peers: Arc<Peers>,
+    leadership: watch::Sender<Leadership>,
+    no_quorum: watch::Sender<Option<String>>,
+    failed: impl Fn(String),
+) {
+    let (mut metrics, mut voters_at) = (raft_core.watch_metrics(), None);
+    loop {
+        let (mut now, applied, snapshot, failure) = metrics.look(|metrics| {
+            let membership = &metrics.membership_config;
+            if *membership.log_id() != voters_at {
+                voters_at = *membership.log_id();
+                peers.quorum_first.lock().note_voters(membership.membership().get_joint_config().clone());
+            }
+            let failure = metrics.running_state.as_ref().err().map(ToString::to_string);
+            let [applied, snapshot] = [metrics.last_applied, metrics.snapshot].map(|id| id.map_or(0, |id| id.index()));
+            (leads(metrics), applied, snapshot, failure)
+        });
+        if failure.is_some() {
+            now = Leadership { term: now.term, ..Leadership::default() };
+        }
+        raft_core.note_applied(applied, snapshot);
+        if now.is_news_after(&leadership.borrow()) {
+            quorum::publish(&no_quorum, None);
+        }
+        leadership.send_if_modified(|known| {
+            let changed = *known != now;
+            if changed && (known.leader, known.term) != (now.leader, now.term) {
+                tracing::info!(raft_term = now.term, leader = now.leader, "Leadership changed");
+            }
+            *known = now;
+            changed
+        });
+        let goes_on = if failure.is_none() { metrics.changed().await } else { metrics.succeeded().await };
+        if !goes_on {
+            failure.into_iter().for_each(failed);
+            leadership.send_modify(|known| *known = Leadership { term: known.term, ..Leadership::default() });
+            return;
+        }
+    }
+}
+
+/// Who leads. `established` only after an entry of the own term has been applied here: then the view holds all that earlier leaders committed.
+fn leads(metrics: &Metrics) -> Leadership {
+    let leads = metrics.state == ServerState::Leader && metrics.current_leader == Some(metrics.id);
+    let applied_term = metrics.last_applied.map_or(0, |id| **id.committed_leader_id());
+    Leadership { term: metrics.current_term, leader: metrics.current_leader, established: leads && applied_term == metrics.current_term }
+}

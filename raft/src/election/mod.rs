@@ -1,0 +1,12 @@
+//! Who leads: heartbeats and time-outs, votes, who takes over from a leader, and members whose log may lack something.
+
+pub(crate) mod idle_heartbeat;
+pub(crate) mod leader_exit;
+pub(crate) mod leadership;
+pub(crate) mod log_recovery;
+pub(crate) mod log_trust;
+pub(crate) mod majority;
+pub(crate) mod quorum;
+pub(crate) mod successor;
+pub(crate) mod tick;
+pub(crate) mod vote_refusal;

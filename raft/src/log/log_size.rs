@@ -1,0 +1,98 @@
+//! Bounds the log: when a snapshot is taken, and what is purged then. [`super::log_purge`] says how much is kept.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use super::log_purge::Extent;
+use crate::core::Core;
+use crate::runtime::clock;
+
+/// So often the log is looked at while as many bytes come in as are kept for members that lag.
+const LOOKS_AT_LOG: u64 = 4;
+/// Nor is it looked at more often than this.
+const LOG_LOOK_PAUSE: Duration = Duration::from_millis(5);
+/// This share of [`crate::StoreConfig::log_bytes_max`], in newest entries, is kept for members that lag.
+const KEPT_SHARE: u64 = 4;
+/// So many times of it are kept at most for members that are being sent a snapshot.
+const HELD_TIMES: u64 = 16;
+
+/// Takes a snapshot whenever the log has grown by [`StoreConfig::log_bytes_max`], and purges what need not be kept of it (see [`crate::log::log_purge`]),
+/// until the store closes.
+///
+/// [`StoreConfig::log_bytes_max`]: crate::StoreConfig::log_bytes_max
+pub(crate) async fn bound_log(core: Arc<Core>) {
+    let (mut applied, mut snapshot) = (core.shared.applied(), core.raft_core.snapshot());
+    let bytes_max = core.config.log_bytes_max;
+    let (look_entries, look_bytes) = (core.entries_kept().max(1), core.kept_bytes() / LOOKS_AT_LOG);
+    let mut next_snapshot = core.appended_bytes.load(Ordering::Relaxed) + bytes_max;
+    let (mut next_index, mut next_bytes) = (0, 0);
+    // the last snapshot is too old, and the next one is not before this entry is applied
+    let mut outgrown_at = None;
+    loop {
+        let grown = async {
+            let changed = applied.changed().await;
+            // every write is news
+            tokio::time::sleep(LOG_LOOK_PAUSE).await;
+            changed
+        };
+        let is_new = tokio::select! {
+            changed = grown => changed.map(|()| false),
+            changed = snapshot.changed() => changed.map(|()| true),
+            () = core.closing.cancelled() => return,
+        };
+        let Ok(is_new) = is_new else { return };
+        let (index, bytes) = (applied.borrow_and_update().index, core.appended_bytes.load(Ordering::Relaxed));
+        let in_snapshot = *snapshot.borrow_and_update();
+        if is_new {
+            // a snapshot that was asked for while this one was made did not come
+            outgrown_at = core.log.before_newest(bytes_max).filter(|before| *before > in_snapshot);
+        }
+        if bytes >= next_snapshot || outgrown_at.is_some_and(|before| before <= index) {
+            (next_snapshot, outgrown_at) = (bytes + bytes_max, None);
+            // between two cores of raft there is nobody to ask
+            drop(core.raft().trigger().snapshot().await);
+        }
+        if is_new || index >= next_index || bytes >= next_bytes {
+            (next_index, next_bytes) = (index + look_entries, bytes + look_bytes);
+            core.purge().await;
+        }
+    }
+}
+
+impl Core {
+    /// How many entries before a snapshot are kept.
+    pub(crate) fn entries_kept(&self) -> u64 {
+        self.config.snapshot_after_entries / 2
+    }
+
+    /// How many bytes of newest entries are kept.
+    pub(crate) fn kept_bytes(&self) -> u64 {
+        self.config.log_bytes_max / KEPT_SHARE
+    }
+
+    /// Purges what need not be kept of the log.
+    pub(crate) async fn purge(&self) {
+        let metrics = self.metrics();
+        let Some(snapshot) = metrics.snapshot.map(|id| id.index()) else { return };
+        let entries_kept = self.entries_kept();
+        let matched = metrics.replication.as_ref().map(|peers| |id| peers.get(&id).copied().flatten().map_or(0, |id| id.index()));
+        let caught_up = metrics.last_log_index.unwrap_or(0).saturating_sub(entries_kept);
+        // on a full disk nobody is waited for
+        let is_full = self.disk_full.lock().is_some();
+        let needed_after = self.peers.holds.needed_after(matched, caught_up, clock::now()).filter(|_| !is_full);
+        let held_bytes = self.config.log_bytes_max.saturating_mul(HELD_TIMES);
+        let extent = Extent {
+            snapshot,
+            entries_kept,
+            before_kept: self.log.before_newest(self.kept_bytes()),
+            needed_after,
+            before_held: needed_after.and_then(|_| self.log.before_newest(held_bytes)),
+        };
+        let upto = extent.upto();
+        if upto > metrics.purged.map_or(0, |id| id.index()) {
+            // between two cores of raft there is nobody to ask
+            drop(self.raft().trigger().purge_log(upto).await);
+        }
+    }
+}

@@ -1,0 +1,7 @@
+//! What a leader does for the group: members, who is sent entries first, and reads that are linearizable.
+
+pub(crate) mod announced;
+pub(crate) mod leadership_check;
+pub(crate) mod members;
+pub(crate) mod quorum_first;
+pub(crate) mod read_index;

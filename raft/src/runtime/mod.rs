@@ -1,0 +1,11 @@
+//! What raft runs on: its core, its thread, timers, and the machine or a simulation of one.
+
+pub mod environment;
+
+pub(crate) mod clock;
+pub(crate) mod drop_signal;
+pub(crate) mod raft_core;
+pub(crate) mod realtime;
+pub(crate) mod restart;
+pub(crate) mod thread;
+pub(crate) mod timer;

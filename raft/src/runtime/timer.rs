@@ -1,0 +1,104 @@
+//! Waking up after a while, and only then. The runtime's own timers know a time that is more than 64 ms away only roughly: they wake the process
+//! up before it as well, to find out when exactly it is. The kernel's timer does not.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime};
+use tokio::io::unix::AsyncFd;
+
+use crate::runtime::environment::Environment;
+
+/// Fires once after each setting. Belongs to the runtime on which it was made.
+pub(crate) struct Timer {
+    /// `None`: the runtime's timers have to do, as in a simulation, which has a time of its own.
+    kernel: Option<AsyncFd<OwnedFd>>,
+}
+
+impl Timer {
+    /// A timer that is not set.
+    pub(crate) fn new(environment: &Environment) -> Self {
+        let kernel = if environment.simulation().is_some() { None } else { kernel_timer() };
+        Self { kernel }
+    }
+
+    /// Returns after `pause`. A caller that does not wait for that may set it anew.
+    pub(crate) async fn after(&self, pause: Duration) {
+        let Some(timer) = &self.kernel else { return tokio::time::sleep(pause).await };
+        if set(timer.get_ref(), pause).is_err() || fired(timer).await.is_err() {
+            tokio::time::sleep(pause).await;
+        }
+    }
+}
+
+/// `Spec:` timerfd_create(2). Where there is none, nobody need know.
+#[expect(deprecated, reason = "what takes its place is unsafe, for the sake of descriptors that are not owned")]
+fn kernel_timer() -> Option<AsyncFd<OwnedFd>> {
+    let timer = timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC).ok()?;
+    AsyncFd::new(timer).ok()
+}
+
+/// `Spec:` timerfd_settime(2). Nought would stop the timer.
+fn set(timer: &OwnedFd, pause: Duration) -> io::Result<()> {
+    let nought = Timespec { tv_sec: 0, tv_nsec: 0 };
+    let value = Timespec::try_from(pause.max(Duration::from_nanos(1))).map_err(io::Error::other)?;
+    timerfd_settime(timer, TimerfdTimerFlags::empty(), &Itimerspec { it_interval: nought, it_value: value })?;
+    Ok(())
+}
+
+/// Waits until the timer has fired since it was set: that it did so before is forgotten, seen or not.
+async fn fired(timer: &AsyncFd<OwnedFd>) -> io::Result<()> {
+    loop {
+        let mut ready = timer.readable().await?;
+        match ready.try_io(|timer| Ok(rustix::io::read(timer.get_ref(), &mut [0_u8; 8])?)) {
+            Ok(read) => return read.map(drop),
+            Err(_not_yet) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Instant;
+
+    use super::*;
+    use crate::runtime::clock;
+
+    async fn fires_after(timer: &Timer, pause: Duration) {
+        let begun = clock::now();
+        timer.after(pause).await;
+        assert!(clock::since(begun) >= pause, "{:?} of {pause:?}", clock::since(begun));
+    }
+
+    /// Sets it, and looks away until `until`.
+    async fn look_away(timer: &Timer, pause: Duration, until: Instant) {
+        tokio::select! {
+            biased;
+            () = timer.after(pause) => panic!("it fired at once"),
+            () = std::future::ready(()) => {}
+        }
+        tokio::time::sleep_until(until.into()).await;
+    }
+
+    #[tokio::test]
+    async fn a_timer_fires_in_time_however_often_it_is_set() {
+        for timer in [Timer::new(&Environment::default()), Timer { kernel: None }] {
+            for pause in [Duration::ZERO, Duration::from_nanos(1), Duration::from_millis(3), Duration::from_millis(70)] {
+                fires_after(&timer, pause).await;
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn what_fired_unseen_is_forgotten_when_it_is_set_anew() {
+        let timer = Timer::new(&Environment::default());
+        assert!(timer.kernel.is_some());
+        for _ in 0..3 {
+            look_away(&timer, Duration::from_millis(2), clock::now() + Duration::from_millis(5)).await;
+            fires_after(&timer, Duration::from_millis(10)).await;
+            look_away(&timer, Duration::from_millis(20), clock::now()).await;
+            fires_after(&timer, Duration::from_millis(30)).await;
+        }
+    }
+}

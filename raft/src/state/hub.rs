@@ -1,0 +1,285 @@
+//! Changes on their way from apply to the watchers.
+//!
+//! Apply hands every change to [`Hub::publish`], which puts it into the rings of those routes that are watched and wakes only their
+//! watchers. A route is the first two or three segments of a key (`GROUP/PLURAL/`, `GROUP/PLURAL/NAMESPACE/`), or empty for everything.
+//! A watcher that is behind its ring reads the history on disk until it has caught up.
+//!
+//! What is in a ring is shared by all its watchers. What one reads from the disk is its own, so all who may be slow hold only so much of that
+//! together: thousands of them cost what a few dozen do. Those that go on at once, as this process's own, never wait for them.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
+
+use parking_lot::{Mutex, RwLock};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+use crate::command::Revision;
+use crate::state::view::Record;
+
+/// How many changes, and bytes of values, a ring holds for watchers that are a little behind.
+const RING_EVENTS_MAX: usize = 4096;
+const RING_BYTES_MAX: usize = 8 << 20;
+/// All rings share this; each keeps at least its last transaction.
+const RINGS_BYTES_MAX: usize = 128 << 20;
+/// How many changes, and bytes of values, one call of [`super::watch::Watcher::next`] returns, about.
+pub(super) const BATCH_EVENTS: usize = 512;
+pub(crate) const BATCH_BYTES: usize = 1 << 20;
+/// How many watchers read the history at once.
+const READING_MAX: usize = 4;
+/// What those that may be slow hold of it, and how much of that one needs to read on.
+const READ_BYTES_MAX: usize = 64 << 20;
+const READ_BYTES: u32 = 4 << 20;
+
+/// What happened to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum EventKind {
+    /// It was created or replaced.
+    Put,
+    /// It was removed.
+    Delete,
+}
+
+/// One change of one key. Shared by all watchers.
+#[derive(Debug)]
+pub struct Event {
+    /// What happened.
+    pub kind: EventKind,
+    /// When: the revision of the transaction.
+    pub revision: Revision,
+    /// The new version; for a delete, the last one.
+    pub record: Arc<Record>,
+    /// The version before, if there was one.
+    pub previous: Option<Arc<Record>>,
+    /// Whatever a reader encoded out of this event, by encoding, at most once per process.
+    pub encoded: Mutex<Vec<(u32, bytes::Bytes)>>,
+}
+
+/// Why a watch ended.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WatchError {
+    /// The history no longer holds the changes after the asked revision: list again.
+    #[error("revision {asked} is compacted; the oldest one kept is {oldest}")]
+    Compacted {
+        /// What was asked for.
+        asked: Revision,
+        /// What is there.
+        oldest: Revision,
+    },
+    /// The store is closing.
+    #[error("the store is shutting down")]
+    Closed,
+}
+
+/// Where apply hands its changes to the watchers.
+#[derive(Default)]
+pub(crate) struct Hub {
+    routes: RwLock<HashMap<Vec<u8>, Weak<Route>>>,
+    published: AtomicU64,
+    closed: std::sync::atomic::AtomicBool,
+    pub(super) history: HistoryReaders,
+}
+
+/// Those that are behind their rings.
+pub(super) struct HistoryReaders {
+    turns: Semaphore,
+    room: Arc<Semaphore>,
+}
+
+impl Default for HistoryReaders {
+    fn default() -> Self {
+        Self { turns: Semaphore::new(READING_MAX), room: Arc::new(Semaphore::new(READ_BYTES_MAX)) }
+    }
+}
+
+impl HistoryReaders {
+    pub(super) async fn turn(&self) -> Result<tokio::sync::SemaphorePermit<'_>, WatchError> {
+        self.turns.acquire().await.map_err(|_closed| WatchError::Closed)
+    }
+
+    /// Waits until others have gone on from as much as one reads.
+    pub(super) async fn room(&self) -> Result<OwnedSemaphorePermit, WatchError> {
+        Arc::clone(&self.room).acquire_many_owned(READ_BYTES).await.map_err(|_closed| WatchError::Closed)
+    }
+
+    fn close(&self) {
+        self.turns.close();
+        self.room.close();
+    }
+}
+
+/// As much of the room as these events take.
+pub(super) fn fitting(mut room: OwnedSemaphorePermit, events: &[Arc<Event>]) -> OwnedSemaphorePermit {
+    let of_event = |event: &Arc<Event>| event.record.value.len() + event.previous.as_ref().map_or(0, |record| record.value.len());
+    let bytes = events.iter().map(of_event).sum();
+    drop(room.split(room.num_permits().saturating_sub(bytes)));
+    room
+}
+
+/// The recent changes of one route.
+pub(super) struct Route {
+    ring: Mutex<Ring>,
+    pub(super) notify: Notify,
+}
+
+#[derive(Default)]
+struct Ring {
+    events: VecDeque<Arc<Event>>,
+    bytes: usize,
+    /// Changes at or below this revision are not in the ring.
+    floor: Revision,
+}
+
+pub(super) enum RingRead {
+    Events(Vec<Arc<Event>>),
+    Nothing,
+    Behind { floor: Revision },
+}
+
+impl Hub {
+    /// A hub of a store at `revision`.
+    pub(crate) fn new(revision: Revision) -> Self {
+        Self { published: AtomicU64::new(revision), ..Self::default() }
+    }
+
+    /// Everything up to this revision has been handed to the routes.
+    pub(crate) fn published(&self) -> Revision {
+        self.published.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
+    /// Whether a watcher that may be slow, and is behind its ring, has to wait for others.
+    pub(crate) fn lets_slow_watchers_wait(&self) -> bool {
+        self.history.room.available_permits() < READ_BYTES as usize
+    }
+
+    /// Ends all watches.
+    pub(crate) fn close(&self) {
+        self.closed.store(true, Ordering::Release);
+        self.history.close();
+        self.wake_all();
+    }
+
+    /// Hands out the changes of the revisions up to `revision`.
+    pub(crate) fn publish(&self, events: &[Arc<Event>], revision: Revision) {
+        let mut woken: Vec<Arc<Route>> = Vec::new();
+        {
+            // held until `published` is set: a route made meanwhile gets a floor that covers these events
+            let routes = self.routes.read();
+            if !routes.is_empty() {
+                let bytes_max = (RINGS_BYTES_MAX / routes.len()).min(RING_BYTES_MAX);
+                for event in events {
+                    #[cfg(feature = "planted")]
+                    if event.revision % 16 == 7 && crate::planted::is_planted(crate::planted::Bug::LoseWatchEvent) {
+                        continue;
+                    }
+                    for name in routes_of_key(&event.record.key) {
+                        let Some(route) = routes.get(name).and_then(Weak::upgrade) else { continue };
+                        route.ring.lock().push(Arc::clone(event), bytes_max);
+                        if !woken.iter().any(|known| Arc::ptr_eq(known, &route)) {
+                            woken.push(route);
+                        }
+                    }
+                }
+            }
+            self.published.store(revision, Ordering::Release);
+        }
+        woken.iter().for_each(|route| route.notify.notify_waiters());
+    }
+
+    /// Jumps to the revision of an installed snapshot: watchers read what they missed from its history.
+    pub(crate) fn jump(&self, revision: Revision) {
+        let routes = self.routes.write();
+        let living: Vec<Arc<Route>> = routes.values().filter_map(Weak::upgrade).collect();
+        for route in &living {
+            *route.ring.lock() = Ring { floor: revision, ..Ring::default() };
+        }
+        self.published.store(revision, Ordering::Release);
+        drop(routes);
+        living.iter().for_each(|route| route.notify.notify_waiters());
+    }
+
+    /// Lets all watchers look where they are.
+    pub(crate) fn wake_all(&self) {
+        self.routes.read().values().filter_map(Weak::upgrade).for_each(|route| route.notify.notify_waiters());
+    }
+
+    pub(super) fn join(&self, name: &[u8]) -> Arc<Route> {
+        if let Some(route) = self.routes.read().get(name).and_then(Weak::upgrade) {
+            return route;
+        }
+        let mut routes = self.routes.write();
+        if let Some(route) = routes.get(name).and_then(Weak::upgrade) {
+            return route;
+        }
+        routes.retain(|_, route| route.strong_count() > 0);
+        let ring = Ring { floor: self.published(), ..Ring::default() };
+        let route = Arc::new(Route { ring: Mutex::new(ring), notify: Notify::new() });
+        routes.insert(name.to_vec(), Arc::downgrade(&route));
+        route
+    }
+}
+
+impl Route {
+    /// The changes below `prefix` in `(after, published]`; later ones may still lack their neighbours of the same transaction.
+    pub(super) fn read(&self, prefix: &[u8], after: Revision, published: Revision) -> RingRead {
+        let ring = self.ring.lock();
+        if after < ring.floor {
+            return RingRead::Behind { floor: ring.floor };
+        }
+        let start = ring.events.partition_point(|event| event.revision <= after);
+        let mut events: Vec<Arc<Event>> = Vec::new();
+        let mut bytes = 0;
+        let settled = ring.events.range(start..).take_while(|event| event.revision <= published);
+        for event in settled.filter(|event| event.record.key.starts_with(prefix)) {
+            let is_enough = events.len() >= BATCH_EVENTS || bytes >= BATCH_BYTES;
+            if events.last().is_some_and(|last| is_enough && last.revision != event.revision) {
+                break;
+            }
+            bytes += event.record.value.len();
+            events.push(Arc::clone(event));
+        }
+        if events.is_empty() { RingRead::Nothing } else { RingRead::Events(events) }
+    }
+}
+
+impl Ring {
+    fn push(&mut self, event: Arc<Event>, bytes_max: usize) {
+        self.bytes += event.record.value.len();
+        let last = event.revision;
+        self.events.push_back(event);
+        let has_others = |events: &VecDeque<Arc<Event>>| events.front().is_some_and(|first| first.revision != last);
+        while self.events.len() > RING_EVENTS_MAX || (self.bytes > bytes_max && has_others(&self.events)) {
+            let Some(event) = self.events.pop_front() else { break };
+            self.bytes -= event.record.value.len();
+            // the rest of a transaction whose first event has gone is read from the history, too
+            self.floor = event.revision;
+            while self.events.front().is_some_and(|next| next.revision == self.floor) {
+                let Some(next) = self.events.pop_front() else { break };
+                self.bytes -= next.record.value.len();
+            }
+        }
+    }
+}
+
+/// The bytes up to and including the `count`th slash, if there are that many.
+fn segments(bytes: &[u8], count: usize) -> Option<&[u8]> {
+    let (end, _) = bytes.iter().enumerate().filter(|(_, byte)| **byte == b'/').nth(count.checked_sub(1)?)?;
+    bytes.get(..=end)
+}
+
+/// The route on which everything below `prefix` is published.
+pub(super) fn route_of_prefix(prefix: &[u8]) -> &[u8] {
+    segments(prefix, 3).or_else(|| segments(prefix, 2)).unwrap_or_default()
+}
+
+/// The routes on which a change of `key` is published.
+fn routes_of_key(key: &[u8]) -> impl Iterator<Item = &[u8]> {
+    [Some(&[] as &[u8]), segments(key, 2), segments(key, 3)].into_iter().flatten()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,144 @@
+//! Routes and rings; the whole watch is tested with the store.
+
+use std::sync::OnceLock;
+
+use bytes::Bytes;
+
+use super::*;
+
+fn event(key: &str, revision: Revision) -> Arc<Event> {
+    event_of(key, revision, 1)
+}
+
+fn event_of(key: &str, revision: Revision, bytes: usize) -> Arc<Event> {
+    let record = Record {
+        key: Bytes::from(key.to_owned()),
+        value: Bytes::from(vec![b'v'; bytes]),
+        split: 0,
+        terms: Vec::new(),
+        revision,
+        create_revision: revision,
+        parsed: OnceLock::new(),
+    };
+    Arc::new(Event { kind: EventKind::Put, revision, record: Arc::new(record), previous: None, encoded: Mutex::default() })
+}
+
+fn revisions(read: RingRead) -> Option<Vec<Revision>> {
+    match read {
+        RingRead::Events(events) => Some(events.iter().map(|event| event.revision).collect()),
+        RingRead::Nothing => Some(Vec::new()),
+        RingRead::Behind { .. } => None,
+    }
+}
+
+#[test]
+fn a_change_reaches_exactly_the_routes_above_it() {
+    for (prefix, route) in [
+        ("", ""),
+        ("apps/", ""),
+        ("apps/deployments", ""),
+        ("apps/deployments/", "apps/deployments/"),
+        ("apps/deployments/ns", "apps/deployments/"),
+        ("apps/deployments/ns/", "apps/deployments/ns/"),
+        ("apps/deployments/ns/name", "apps/deployments/ns/"),
+        ("/pods/", "/pods/"),
+    ] {
+        assert_eq!(route_of_prefix(prefix.as_bytes()), route.as_bytes(), "{prefix:?}");
+        // whatever starts with the prefix is published on the route
+        let key = [prefix.as_bytes(), b"x/y/z/w"].concat();
+        assert!(routes_of_key(&key).any(|name| name == route.as_bytes()), "{prefix:?}");
+    }
+}
+
+#[test]
+fn watchers_of_other_prefixes_are_neither_fed_nor_woken() {
+    let hub = Hub::new(0);
+    let (pods, secrets) = (hub.join(b"/pods/"), hub.join(b"/secrets/"));
+    let woken = secrets.notify.notified();
+    let mut woken = std::pin::pin!(woken);
+    assert!(!woken.as_mut().enable());
+    hub.publish(&[event("/pods/ns/a", 1)], 1);
+    assert_eq!(revisions(pods.read(b"/pods/", 0, 1)), Some(vec![1]));
+    assert!(secrets.ring.lock().events.is_empty());
+    assert!(futures::FutureExt::now_or_never(woken).is_none(), "nothing happened to secrets");
+}
+
+#[test]
+fn a_transaction_is_seen_whole_or_not_yet() {
+    let hub = Hub::new(0);
+    let route = hub.join(b"");
+    route.ring.lock().push(event("a", 1), RING_BYTES_MAX);
+    // the rest of revision 1 is still to come
+    assert_eq!(revisions(route.read(b"", 0, hub.published())), Some(Vec::new()));
+    hub.publish(&[event("b", 1)], 1);
+    assert_eq!(revisions(route.read(b"", 0, hub.published())), Some(vec![1, 1]));
+}
+
+#[test]
+fn a_watcher_behind_the_ring_is_told_so() {
+    let hub = Hub::new(0);
+    let route = hub.join(b"");
+    for revision in 1..=RING_EVENTS_MAX as u64 + 10 {
+        hub.publish(&[event("a", revision)], revision);
+    }
+    let published = hub.published();
+    assert!(matches!(route.read(b"", 9, published), RingRead::Behind { floor: 10 }));
+    assert_eq!(revisions(route.read(b"", published - 2, published)), Some(vec![published - 1, published]));
+    // a transaction that loses its first event loses all of them
+    let last = published + 1;
+    let large: Vec<_> = (0..RING_EVENTS_MAX + 5).map(|_| event("a", last)).collect();
+    hub.publish(&large, last);
+    assert!(matches!(route.read(b"", published, last), RingRead::Behind { floor } if floor == last));
+    assert_eq!(revisions(route.read(b"", last, last)), Some(Vec::new()));
+    hub.publish(&[event("a", last + 1)], last + 1);
+    assert_eq!(revisions(route.read(b"", last, last + 1)), Some(vec![last + 1]));
+}
+
+#[test]
+fn a_route_lives_as_long_as_it_is_watched() {
+    let hub = Hub::new(5);
+    drop(hub.join(b"/pods/"));
+    let kept = hub.join(b"/secrets/");
+    assert_eq!(hub.routes.read().len(), 1);
+    // a later start knows that it has not seen what came before
+    assert!(matches!(kept.read(b"/secrets/", 4, 5), RingRead::Behind { floor: 5 }));
+}
+
+#[test]
+fn large_changes_are_shared_and_few_at_a_time() {
+    let hub = Hub::new(0);
+    let route = hub.join(b"");
+    for revision in 1..=20 {
+        hub.publish(&[event_of("a", revision, 1 << 20)], revision);
+    }
+    assert!(matches!(route.read(b"", 11, 20), RingRead::Behind { floor: 12 }), "eight of them fill a ring");
+    assert_eq!(revisions(route.read(b"", 12, 20)), Some(vec![13]), "one fills a batch");
+    // among many rings each is smaller, but never without its last change
+    let _others: Vec<_> = (0..RINGS_BYTES_MAX / (1 << 19)).map(|other| hub.join(format!("/kind-{other}/").as_bytes())).collect();
+    hub.publish(&[event_of("a", 21, 1 << 20)], 21);
+    assert!(matches!(route.read(b"", 19, 21), RingRead::Behind { floor: 20 }));
+    assert_eq!(revisions(route.read(b"", 20, 21)), Some(vec![21]));
+}
+
+#[tokio::test]
+async fn what_slow_watchers_hold_of_the_disk_is_bounded() {
+    let hub = Hub::new(0);
+    let readers = &hub.history;
+    let mut held = Vec::new();
+    // each has read an event of half a batch
+    let half = [event_of("a", 1, READ_BYTES as usize / 2)];
+    while !hub.lets_slow_watchers_wait() {
+        held.push(fitting(readers.room().await.unwrap(), &half));
+    }
+    assert_eq!(held.len(), READ_BYTES_MAX / READ_BYTES as usize * 2 - 1);
+    let mut next = std::pin::pin!(readers.room());
+    assert!(futures::poll!(next.as_mut()).is_pending());
+    // which keeps nobody else from reading
+    let _turns = (readers.turn().await.unwrap(), readers.turn().await.unwrap());
+    held.pop();
+    let _held = next.await.unwrap();
+    let mut last = std::pin::pin!(readers.room());
+    assert!(futures::poll!(last.as_mut()).is_pending());
+    readers.close();
+    assert!(matches!(last.await, Err(WatchError::Closed)), "nobody waits for a closed store");
+}

@@ -1,0 +1,14 @@
+//! The replicated state: what committed entries make of it, how it is kept on disk, and what readers see of it.
+
+pub mod view;
+pub mod watch;
+
+pub(crate) mod apply;
+pub(crate) mod db;
+pub(crate) mod history_compaction;
+pub(crate) mod hub;
+pub(crate) mod read_at;
+pub(crate) mod revision_gaps;
+pub(crate) mod shared;
+pub(crate) mod snapshot;
+pub(crate) mod state_machine;
