@@ -464,11 +464,15 @@ impl Decoder {
 
     /// An item of a list or a value of a map: null becomes the zero value.
     fn element(&mut self, kind: &Type, value: &mut Value) {
-        if value.is_null() {
-            *value = if matches!(kind.base(), Type::Bytes) { Value::from("") } else { zero_of(kind) };
+        if !value.is_null() || self.error.is_some() {
+            self.value(kind, value);
             return;
         }
-        self.value(kind, value);
+        *value = if matches!(kind.base(), Type::Bytes) { Value::from("") } else { zero_of(kind) };
+        self.filled += usize::from(kind.schema().is_some());
+        if self.filled > FILLED_MAX {
+            self.fail(format!("more than {FILLED_MAX} items are null that an object must have"));
+        }
     }
 
     fn mismatch(&mut self, found: &str, kind: &Type) {
@@ -493,14 +497,7 @@ fn written_zero(field: &Field) -> Option<Value> {
     }
     match field.kind.base() {
         // an empty struct is not empty to Go
-        Type::Struct(reference) => {
-            let mut value = Value::Object(Map::new());
-            let schema = std::sync::Arc::clone(reference.schema());
-            Decoder::default().object(&schema, &mut value);
-            Some(value)
-        }
-        Type::Time | Type::MicroTime => Some(Value::Null),
-        Type::Any if field.omit_empty => None,
+        Type::Struct(_) | Type::Time | Type::MicroTime => Some(zero_of(&field.kind)),
         _ if field.omit_empty => None,
         _ => Some(zero_of(&field.kind)),
     }

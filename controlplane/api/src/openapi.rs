@@ -115,6 +115,21 @@ mod tests {
     }
 
     #[test]
+    fn every_kind_and_its_fields_are_explained() {
+        let registry = Registry::with_builtins();
+        let document = v2(&registry);
+        for kind in registry.all() {
+            let stands_for = json!({"group": kind.group, "version": kind.version, "kind": kind.kind});
+            let definitions = document["definitions"].as_object().expect("there are definitions");
+            let found = definitions.values().find(|definition| {
+                definition["x-kubernetes-group-version-kind"].as_array().is_some_and(|kinds| kinds.contains(&stands_for))
+            });
+            let described = found.is_some_and(|definition| definition["description"].is_string());
+            assert!(described, "{}: add it to descriptions.rs", kind.kind);
+        }
+    }
+
+    #[test]
     fn kubectl_finds_what_it_looks_for() {
         let document = v3(&Registry::with_builtins(), "apps", "v1").expect("there are rows");
         let patch = &document["paths"]["/apis/apps/v1/namespaces/{namespace}/deployments/{name}"]["patch"];

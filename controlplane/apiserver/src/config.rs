@@ -41,7 +41,7 @@ pub struct Settings {
     pub cluster_ca_pem: String,
     /// Service account tokens.
     pub service_account: ServiceAccountKeys,
-    /// For connections to agents: presents the `kubelet-client` certificate and verifies against the cluster authority.
+    /// For connections to agents: presents the `kubelet-client` certificate. Who is believed there, `authenticate::agent` decides.
     pub agent_client: Arc<ArcSwap<rustls::ClientConfig>>,
     /// The longest life of a service account token; who asks for more gets this.
     pub token_seconds_max: i64,

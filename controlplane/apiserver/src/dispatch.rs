@@ -279,6 +279,9 @@ async fn steps(server: &Arc<ApiServer>, mut call: Call, options: Options, info: 
 
 /// The size of what a request is about: of its body, and of the object that is there.
 fn weight(server: &ApiServer, call: &Call, info: &RequestInfo) -> usize {
+    if info.long_running() {
+        return 0;
+    }
     let media = call.headers.get("content-type").unwrap_or_default();
     let sent = match media {
         // a few bytes copy and move all that is there
@@ -292,7 +295,7 @@ fn weight(server: &ApiServer, call: &Call, info: &RequestInfo) -> usize {
     if info.path.starts_with("/openapi/") || info.verb == "deletecollection" {
         return sent.max(HEAVY_BYTES);
     }
-    if info.name.is_empty() || info.long_running() || !matches!(info.verb.as_str(), "get" | "update" | "patch") {
+    if info.name.is_empty() || !matches!(info.verb.as_str(), "get" | "update" | "patch") {
         return sent;
     }
     let stored = server.registry.by_resource(&info.group, &info.version, &info.resource).and_then(|kind| {

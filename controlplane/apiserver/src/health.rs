@@ -9,7 +9,7 @@ use crate::dispatch::Answer;
 use crate::request::Options;
 
 /// How long a quorum is waited for.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The checks of an endpoint, in order.
 fn checks(which: &str) -> &'static [&'static str] {
@@ -22,7 +22,7 @@ fn checks(which: &str) -> &'static [&'static str] {
 
 async fn check(server: &ApiServer, name: &str) -> Result<(), String> {
     match name {
-        "store" => server.store.ready(PATIENCE).await.map_err(|error| error.to_string()),
+        "store" => server.store.ready(TIMEOUT).await.map_err(|error| error.to_string()),
         "shutdown" if server.stopping.is_cancelled() => Err("the server is shutting down".to_owned()),
         _ => Ok(()),
     }

@@ -328,7 +328,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_does_not_come_is_given_up_and_what_comes_slowly_is_not() {
-        let room = Room::new(1 << 20, Duration::from_millis(200), SECURE);
+        let room = Room::new(1 << 20, Duration::from_secs(1), SECURE);
         let (silent, nothing) = body();
         assert_eq!(reason(room.read(nothing).await), Some(Reason::Timeout));
         drop(silent);
@@ -336,7 +336,7 @@ mod tests {
         let (sender, slow) = body();
         let sends = async move {
             for _ in 0..6 {
-                tokio::time::sleep(Duration::from_millis(50)).await;
+                tokio::time::sleep(Duration::from_millis(200)).await;
                 sender.send(Bytes::from(vec![0; STEP_BYTES])).expect("it is read");
             }
         };

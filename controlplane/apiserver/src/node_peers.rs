@@ -29,6 +29,9 @@ pub(crate) fn are_wanted(user: &User, info: &RequestInfo, user_agent: Option<&st
 
 /// Answers a list or a watch.
 pub(crate) async fn request(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Result<Answer, ApiError> {
+    if admitted.options.get("labelSelector").is_some_and(|selector| !selector.is_empty()) {
+        return Err(ApiError::bad_request("an agent asks for all nodes, without a label selector"));
+    }
     let own = admitted.user.node_name().unwrap_or_default().to_owned();
     if admitted.info.verb == "watch" {
         let (_json, pieces) = watch::start(admitted, kind, false).await?;

@@ -35,7 +35,7 @@ const ALONE_BYTES_MIN: usize = 4 * 1024;
 /// From this size on, those who begin to watch at the same time share the first events, too.
 const SHARED_BYTES_MIN: usize = 64 * 1024;
 /// How long a client may take for what was read for it alone, while others wait until there is room for them.
-pub(crate) const PATIENCE_WHEN_OTHERS_WAIT: Duration = Duration::from_secs(10);
+pub(crate) const TIMEOUT_WHEN_OTHERS_WAIT: Duration = Duration::from_secs(10);
 /// For so long all read the same rows of a table.
 const TABLE_SECONDS: i64 = 10;
 /// What tells one such time from the next, in the number of a form.
@@ -326,7 +326,7 @@ impl Watch {
                     Ok(events) => {
                         self.sent = events.iter().map(|event| event.revision).fold(self.sent, u64::max);
                         self.events = events.into();
-                        self.due = watcher.holds_room().then(|| Deadline::after(PATIENCE_WHEN_OTHERS_WAIT));
+                        self.due = watcher.holds_room().then(|| Deadline::after(TIMEOUT_WHEN_OTHERS_WAIT));
                     }
                     Err(error) => self.fail(&watch_error(&error)),
                 },

@@ -17,7 +17,7 @@ use support::client::{Client, Who};
 use trierarch_apiserver::config::Extra;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn request(method: &str, path: &str, body: &Value) -> Request<Full<Bytes>> {
     let body = if body.is_null() { Bytes::new() } else { Bytes::from(body.to_string()) };
@@ -57,7 +57,7 @@ async fn a_panic_is_the_end_of_one_request() {
     // the connection, its only thread and the watch go on
     let made = sender.send_request(request("POST", MAPS, &json!({"metadata": {"name": "after"}}))).await.expect("an answer");
     assert_eq!(made.status(), 201);
-    let event = tokio::time::timeout(PATIENCE, watch.frame()).await.expect("in time").expect("an event").expect("readable");
+    let event = tokio::time::timeout(TIMEOUT, watch.frame()).await.expect("in time").expect("an event").expect("readable");
     let event: Value = serde_json::from_slice(&event.into_data().expect("bytes")).expect("JSON");
     assert_eq!(event["object"]["metadata"]["name"], "after");
     server.stop().await;

@@ -21,7 +21,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Changes to any protocol and sends back what it hears; says of any other request what it was.
 async fn agent(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, Infallible> {
@@ -107,7 +107,7 @@ async fn head(connection: &mut Connection) -> String {
             text.push(connection.read_u8().await.expect("an answer"));
         }
     };
-    tokio::time::timeout(PATIENCE, read).await.expect("an answer in time");
+    tokio::time::timeout(TIMEOUT, read).await.expect("an answer in time");
     String::from_utf8(text).expect("text")
 }
 
@@ -131,7 +131,7 @@ async fn a_connection_becomes_a_way_to_the_agent() {
     assert!(changed.contains("x-asked: /exec/default/p/c?output=1&command=ls&command=-l"), "{changed}");
     let mut heard = [0; 9];
     connection.write_all(b"late").await.expect("sent");
-    tokio::time::timeout(PATIENCE, connection.read_exact(&mut heard)).await.expect("in time").expect("an echo");
+    tokio::time::timeout(TIMEOUT, connection.read_exact(&mut heard)).await.expect("in time").expect("an echo");
     assert_eq!(&heard, b"earlylate");
     server.stop().await;
 }
@@ -184,12 +184,12 @@ async fn logs_and_changes_are_told_over_websocket() {
         tokio_tungstenite::client_async(request, connection).await.expect("a socket").0
     };
     let mut log = open(&format!("{PODS}/p/log?container=c"), Some("binary.k8s.io")).await;
-    let message = tokio::time::timeout(PATIENCE, log.next()).await.expect("in time").expect("a message").expect("readable");
+    let message = tokio::time::timeout(TIMEOUT, log.next()).await.expect("in time").expect("a message").expect("readable");
     assert_eq!(message, Message::binary("GET /containerLogs/default/p/c? 0\n"));
     let mut changes = open("/api/v1/namespaces/default/configmaps?watch=1", None).await;
     let object = json!({"metadata": {"name": "told"}, "data": {"a": "b".repeat(100_000)}});
     assert_eq!(send(&client, "POST", "/api/v1/namespaces/default/configmaps", "application/json", object.to_string()).await.0, 201);
-    let message = tokio::time::timeout(PATIENCE, changes.next()).await.expect("in time").expect("a message").expect("readable");
+    let message = tokio::time::timeout(TIMEOUT, changes.next()).await.expect("in time").expect("a message").expect("readable");
     let event: Value = serde_json::from_str(message.to_text().expect("text")).expect("JSON");
     assert_eq!((&event["type"], &event["object"]["metadata"]["name"]), (&json!("ADDED"), &json!("told")));
     changes.close(None).await.expect("it closes");

@@ -20,7 +20,7 @@ const FORMS: [&str; 4] = [
     "Accept: application/vnd.kubernetes.protobuf\r\n",
     "Connection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n",
 ];
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn send(client: &Client, method: &str, path: &str, body: &Value) -> (u16, Bytes) {
     let headers =
@@ -76,10 +76,10 @@ async fn who_does_not_read_costs_little() {
 
     // whoever does not keep up is disconnected, and may begin again
     let gone = async { while connections(&client).await > 5 {} };
-    tokio::time::timeout(PATIENCE, gone).await.expect("they are disconnected in time");
+    tokio::time::timeout(TIMEOUT, gone).await.expect("they are disconnected in time");
     for watcher in &mut watchers {
         let mut rest = Vec::new();
-        let _ = tokio::time::timeout(PATIENCE, watcher.read_to_end(&mut rest)).await.expect("it ends in time");
+        let _ = tokio::time::timeout(TIMEOUT, watcher.read_to_end(&mut rest)).await.expect("it ends in time");
         assert!(rest.len() < CHANGES << 20, "the rest did not wait for it");
     }
     drop(watchers);
@@ -101,7 +101,7 @@ async fn who_does_not_read_costs_little() {
     let reading = resident_mib();
     assert!(reading < before + 600, "from {before} to {reading} MiB");
     let read = async { while send(&client, "GET", &format!("{MAPS}/large"), &Value::Null).await.0 == 429 {} };
-    tokio::time::timeout(PATIENCE, read).await.expect("it is answered in time");
+    tokio::time::timeout(TIMEOUT, read).await.expect("it is answered in time");
     drop(unread);
 
     // and all of it reaches whoever reads it

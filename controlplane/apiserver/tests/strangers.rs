@@ -15,7 +15,7 @@ use trierarch_apiserver::config::Extra;
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Everything here takes milliseconds; only a test that fails waits so long.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The next answer, head and body.
 async fn answer(connection: &mut Connection) -> String {
@@ -34,13 +34,13 @@ async fn answer(connection: &mut Connection) -> String {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, read).await.expect("an answer in time");
+    tokio::time::timeout(TIMEOUT, read).await.expect("an answer in time");
     String::from_utf8_lossy(&text).into_owned()
 }
 
 async fn closes(connection: &mut Connection) -> bool {
     let mut rest = Vec::new();
-    tokio::time::timeout(PATIENCE, connection.read_to_end(&mut rest)).await.is_ok()
+    tokio::time::timeout(TIMEOUT, connection.read_to_end(&mut rest)).await.is_ok()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -212,7 +212,7 @@ async fn bodies_share_what_they_may_hold() {
         waiting.push(connection);
     }
     let held = async { while metric(&client, "apiserver_body_bytes").await < FIT * (LENGTH - 1) {} };
-    tokio::time::timeout(PATIENCE, held).await.expect("all of it is there in time");
+    tokio::time::timeout(TIMEOUT, held).await.expect("all of it is there in time");
     // whoever comes then is told to try again, until those who do not finish have had their time
     let object = format!("{}{}", json!({"metadata": {"name": "large"}}), " ".repeat(1_200_000));
     let comes = async {
@@ -224,7 +224,7 @@ async fn bodies_share_what_they_may_hold() {
             }
         }
     };
-    tokio::time::timeout(PATIENCE, comes).await.expect("there is room in time");
+    tokio::time::timeout(TIMEOUT, comes).await.expect("there is room in time");
     let refused = answer(&mut waiting.remove(0)).await;
     assert!(refused.starts_with("HTTP/1.1 429"), "the oldest has given way: {refused}");
     let mut last = waiting.pop().expect("it waits");
@@ -234,7 +234,7 @@ async fn bodies_share_what_they_may_hold() {
     // and what goes away makes room
     drop(waiting);
     let free = async { while metric(&client, "apiserver_body_bytes").await > 0 {} };
-    tokio::time::timeout(PATIENCE, free).await.expect("nothing is left in time");
+    tokio::time::timeout(TIMEOUT, free).await.expect("nothing is left in time");
     server.stop().await;
 }
 

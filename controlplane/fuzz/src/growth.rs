@@ -214,8 +214,14 @@ pub const CASES: &[Case] = &[
     Case {
         name: "statuses of containers",
         work: |n| {
-            let ended = list(n, |at| json!({"name": format!("c{at}"), "state": {"terminated": {"exitCode": 0}}}));
-            let conditions = list(n, |at| json!({"type": format!("a/{at}"), "status": "True"}));
+            let time = "2026-01-02T03:04:05Z";
+            let terminated = json!({"exitCode": 0, "startedAt": time, "finishedAt": time});
+            let ended = list(n, |at| {
+                json!({"name": format!("c{at}"), "image": "i", "imageID": "i", "ready": false, "restartCount": 0, "lastState": {},
+                    "state": {"terminated": terminated}})
+            });
+            let conditions =
+                list(n, |at| json!({"type": format!("a/{at}"), "status": "True", "lastProbeTime": time, "lastTransitionTime": time}));
             let gates = list(n, |at| json!({"conditionType": format!("a/{at}")}));
             stored(
                 "v1",

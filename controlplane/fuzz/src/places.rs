@@ -103,10 +103,15 @@ fn around(kind: &Type, inner: Value) -> Value {
     }
 }
 
-/// The scalar fields of a struct, filled.
+/// The scalar fields of a struct, filled, and all that it must have.
 fn plain(schema: &Schema, at: usize) -> Map<String, Value> {
     let scalar = |kind: &Type| !matches!(kind.base(), Type::List(_) | Type::Map(_) | Type::Struct(_) | Type::Any);
-    schema.fields.iter().filter(|field| scalar(&field.kind)).map(|field| (field.name.to_string(), one(&field.kind, at))).collect()
+    schema
+        .fields
+        .iter()
+        .filter(|field| field.required || scalar(&field.kind))
+        .map(|field| (field.name.to_string(), one(&field.kind, at)))
+        .collect()
 }
 
 fn one(kind: &Type, at: usize) -> Value {

@@ -184,7 +184,12 @@ pub fn store(kind: &Arc<Kind>, object: Value) -> Result<(), ApiError> {
     let mut object = decode::checked(kind, object)?.object;
     (rules.default)(&mut object);
     managed_fields::track_update(kind, None, &mut object, &writer());
+    let stated = object.get("status").cloned();
     (rules.prepare_create)(&mut object, &facts);
+    // as an update of the status brings it later
+    if let Some(stated) = stated {
+        json::merge(&mut object["status"], &stated);
+    }
     decode::normalise(kind, &mut object);
     let mut problems = Problems::default();
     (rules.validate)(&object, &mut problems);

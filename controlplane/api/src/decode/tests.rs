@@ -141,6 +141,18 @@ fn decoding_twice_changes_nothing() {
 }
 
 #[test]
+fn nulls_become_so_many_objects_and_no_more() {
+    let pod = |count: usize| {
+        let body = json!({"metadata": {"name": "p"}, "spec": {"containers": vec![Value::Null; count]}});
+        decode("v1", "Pod", &body, FieldValidation::Strict)
+    };
+    let (object, _) = pod(100).unwrap();
+    assert_eq!(object["spec"]["containers"][99], json!({"name": "", "resources": {}}));
+    let refused = pod(100_000).unwrap_err();
+    assert!(refused.message.contains("items are null"), "{}", refused.message);
+}
+
+#[test]
 fn empty_texts_in_maps_stay() {
     let body = json!({"metadata": {"name": "m", "labels": {"a": ""}}, "data": {"k": "", "l": null}, "binaryData": {}});
     let (object, _) = decode("v1", "ConfigMap", &body, FieldValidation::Strict).unwrap();

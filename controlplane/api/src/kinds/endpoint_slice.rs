@@ -10,10 +10,13 @@ use crate::names;
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, RequestFacts, Rules, bump_generation};
 
+/// More are refused, and given no defaults before.
+const PORTS_MAX: usize = 20_000;
+
 /// EndpointSlice's decisions.
 pub const RULES: Rules = Rules {
     default: |object| {
-        for port in items_mut(object, "ports") {
+        for port in items_mut(object, "ports").take(PORTS_MAX) {
             if !has(port, "name") {
                 set(port, "name", "");
             }
@@ -133,7 +136,6 @@ fn addresses(endpoint: &Value, family: &str, path: &Path, problems: &mut Problem
 }
 
 fn ports(object: &Value, problems: &mut Problems) {
-    const PORTS_MAX: usize = 20_000;
     if count(object, "ports") > PORTS_MAX {
         problems.too_many(&Path::new("ports"), count(object, "ports"), PORTS_MAX);
         return;

@@ -44,7 +44,7 @@ enum Refusal {
 /// Its `metadata.managedFields` are updated. Without `force`, fields that others own with other values are conflicts.
 ///
 /// # Errors
-/// `Conflict` with one cause `FieldManagerConflict` for each field; 400 and 500 for configurations that do not fit.
+/// `Conflict` with one cause `FieldManagerConflict` for each field, a thousand at most; 400 and 500 for configurations that do not fit.
 pub fn apply(kind: &Kind, live: Option<&Value>, config: &Value, writer: &Writer<'_>, force: bool) -> Result<Value, ApiError> {
     let schema = crate::schema::of(kind);
     let model =

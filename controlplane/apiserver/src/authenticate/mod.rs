@@ -5,8 +5,6 @@ pub mod bootstrap;
 pub mod token;
 pub mod x509;
 
-use std::sync::Arc;
-
 use trierarch_api::{ApiError, Reason};
 
 use crate::apiserver::ApiServer;
@@ -204,6 +202,3 @@ fn impersonate(server: &ApiServer, user: User, headers: &dyn Headers) -> Result<
     }
     Ok(target)
 }
-
-/// Everything an extra route needs to ask who calls.
-pub type SharedPeer = Arc<Peer>;

@@ -3,25 +3,22 @@
 use serde_json::{Value, json};
 use trierarch_api::{ApiError, GroupResource, Object, ObjectKey, Reason};
 
-use crate::authorize::policy::{self, Binding, Role, Rule};
+use crate::authorize::policy::{self, AUTO_UPDATE};
 use crate::authorize::rbac;
 use crate::local::{DeleteOptions, Local};
 
-const GROUP: &str = "rbac.authorization.k8s.io";
-const AUTO_UPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
+/// Bindings of earlier versions that gave nodes more than they need, each with the group that loses it.
+const WITHDRAWN: &[(&str, &str)] = &[("trierarch:node-proxier", "system:nodes"), ("trierarch:node-dns", "system:nodes")];
 
 /// Reconciles the defaults, then the roles that aggregate others. For a leader, after its namespaces exist.
 ///
 /// # Errors
 /// The store's; those of one object are logged and the rest goes on.
 pub async fn reconcile(local: &Local) -> Result<(), ApiError> {
-    for role in policy::CLUSTER_ROLES.iter().chain(policy::CONTROLLER_ROLES).chain(policy::NAMESPACE_ROLES).chain(policy::OWN_ROLES) {
-        one(local, role_object(role)).await?;
+    for object in policy::objects() {
+        one(local, object).await?;
     }
-    for binding in policy::CLUSTER_ROLE_BINDINGS.iter().chain(policy::NAMESPACE_ROLE_BINDINGS).chain(policy::OWN_BINDINGS) {
-        one(local, binding_object(binding)).await?;
-    }
-    for (name, group) in policy::WITHDRAWN {
+    for (name, group) in WITHDRAWN {
         withdraw(local, name, group).await?;
     }
     // an aggregate of aggregates (admin of edit of view) settles from the inside out
@@ -169,74 +166,6 @@ pub async fn aggregate(local: &Local) -> Result<bool, ApiError> {
     Ok(changed)
 }
 
-fn split(list: &str) -> Vec<&str> {
-    list.split(',').collect()
-}
-
-fn rule_value(rule: &Rule) -> Value {
-    if !rule.urls.is_empty() {
-        return json!({ "nonResourceURLs": split(rule.urls), "verbs": split(rule.verbs) });
-    }
-    let mut value = json!({ "apiGroups": split(rule.groups), "resources": split(rule.resources), "verbs": split(rule.verbs) });
-    if !rule.names.is_empty() {
-        value["resourceNames"] = json!(split(rule.names));
-    }
-    value
-}
-
-fn role_object(role: &Role) -> Value {
-    let mut labels = json!({ "kubernetes.io/bootstrapping": "rbac-defaults" });
-    for label in role.labels.split(',').filter(|label| !label.is_empty()) {
-        labels[label] = json!("true");
-    }
-    let mut metadata = json!({ "name": role.name, "labels": labels, "annotations": { AUTO_UPDATE: "true" } });
-    if !role.namespace.is_empty() {
-        metadata["namespace"] = json!(role.namespace);
-    }
-    let mut object = json!({
-        "apiVersion": format!("{GROUP}/v1"),
-        "kind": if role.namespace.is_empty() { "ClusterRole" } else { "Role" },
-        "metadata": metadata,
-        "rules": role.rules.iter().map(rule_value).collect::<Vec<_>>(),
-    });
-    if !role.aggregates.is_empty() {
-        object["aggregationRule"] = json!({ "clusterRoleSelectors": [{ "matchLabels": { role.aggregates: "true" } }] });
-    }
-    object
-}
-
-fn binding_object(binding: &Binding) -> Value {
-    let subjects: Vec<Value> = binding
-        .subjects
-        .iter()
-        .filter_map(|subject| {
-            let (kind, name) = subject.split_once(':')?;
-            Some(match kind {
-                "user" => json!({ "apiGroup": GROUP, "kind": "User", "name": name }),
-                "group" => json!({ "apiGroup": GROUP, "kind": "Group", "name": name }),
-                _ => {
-                    let (namespace, name) = name.split_once('/')?;
-                    json!({ "kind": "ServiceAccount", "name": name, "namespace": namespace })
-                }
-            })
-        })
-        .collect();
-    let mut metadata = json!({ "name": binding.name, "labels": { "kubernetes.io/bootstrapping": "rbac-defaults" }, "annotations": { AUTO_UPDATE: "true" } });
-    if !binding.namespace.is_empty() {
-        metadata["namespace"] = json!(binding.namespace);
-    }
-    let mut object = json!({
-        "apiVersion": format!("{GROUP}/v1"),
-        "kind": if binding.namespace.is_empty() { "ClusterRoleBinding" } else { "RoleBinding" },
-        "metadata": metadata,
-        "roleRef": { "apiGroup": GROUP, "kind": binding.role_kind, "name": binding.role },
-    });
-    if !subjects.is_empty() {
-        object["subjects"] = json!(subjects);
-    }
-    object
-}
-
 /// The row of a default's kind; for tests.
 #[cfg(test)]
 fn row(value: &Value) -> trierarch_api::Kind {
@@ -249,12 +178,6 @@ fn row(value: &Value) -> trierarch_api::Kind {
 mod tests {
     use super::*;
     use std::sync::Arc;
-
-    #[test]
-    fn subjects_with_colons_in_their_names_are_read_whole() {
-        let binding = policy::CLUSTER_ROLE_BINDINGS.iter().find(|binding| binding.name == "system:basic-user").expect("is there");
-        assert_eq!(binding_object(binding)["subjects"][0]["name"], "system:authenticated");
-    }
 
     #[test]
     fn a_withdrawn_group_goes_and_others_stay() {
@@ -270,7 +193,7 @@ mod tests {
 
     #[test]
     fn what_was_added_stays_and_what_is_missing_returns() {
-        let wanted = role_object(policy::CLUSTER_ROLES.iter().find(|role| role.name == "system:kube-dns").expect("is there"));
+        let wanted = policy::objects().find(|object| object["metadata"]["name"] == "system:kube-dns").expect("is there");
         let mut found = wanted.clone();
         found["rules"] = json!([{ "apiGroups": [""], "resources": ["pods"], "verbs": ["get"] }]);
         let object = Object::from_value(Arc::new(row(&wanted)), &found, 1).expect("an object");

@@ -8,7 +8,7 @@ use trierarch_api::{GroupResource, IndexTerm, Object, Snapshot};
 use crate::authorize::references::references;
 use crate::authorize::{Decision, policy};
 use crate::identity::User;
-use crate::pipeline::pod_admission::MIRROR;
+use crate::pipeline::pod_admission::is_mirror;
 use crate::request::RequestInfo;
 
 const PODS: GroupResource = GroupResource::new("", "pods");
@@ -38,7 +38,7 @@ fn of_node(snapshot: &dyn Snapshot, node: &str, info: &RequestInfo) -> Result<()
             return refuse("No Object name found");
         }
         // what a node runs on its own account gives it no right to anything
-        let mut granted = pods(snapshot, node, &info.namespace).into_iter().filter(|pod| !is_mirror(pod));
+        let mut granted = pods(snapshot, node, &info.namespace).into_iter().filter(|pod| !is_mirror(&pod.value()));
         let any = granted.any(|pod| references(&pod.value()).iter().any(|found| found.resource == resource && found.name == info.name));
         if any { Ok(()) } else { Err(format!("no relationship found between node '{node}' and this object")) }
     };
@@ -75,7 +75,7 @@ fn of_node(snapshot: &dyn Snapshot, node: &str, info: &RequestInfo) -> Result<()
         ("", "pods", "") if reads => refuse("can only list/watch pods with spec.nodeName field selector"),
         ("", "nodes" | "pods", _) => refuse(""),
         // the rest is a fixed list, and not bound to the group in RBAC
-        _ if policy::node_rules().iter().any(|rule| policy::covers(rule, info)) => Ok(()),
+        _ if policy::node_rules().iter().any(|rule| rule.covers(info)) => Ok(()),
         _ => refuse(""),
     }
 }
@@ -100,16 +100,13 @@ fn pods(snapshot: &dyn Snapshot, node: &str, namespace: &str) -> Vec<Arc<Object>
     snapshot.by_term(&PODS, Some(namespace), &IndexTerm::Node(node.to_owned()))
 }
 
-fn is_mirror(pod: &Object) -> bool {
-    !pod.value()["metadata"]["annotations"][MIRROR].is_null()
-}
-
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
     use trierarch_api::Registry;
 
     use super::*;
+    use crate::pipeline::pod_admission::MIRROR;
     use crate::request::Options;
 
     /// Some pods, as a view of the store.

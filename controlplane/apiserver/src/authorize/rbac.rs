@@ -11,7 +11,7 @@ use crate::authorize::Decision;
 use crate::identity::{AUTHENTICATED, User};
 use crate::request::RequestInfo;
 
-const GROUP: &str = "rbac.authorization.k8s.io";
+pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
 pub(crate) const CLUSTER_ROLES: GroupResource = GroupResource::new(GROUP, "clusterroles");
 pub(crate) const CLUSTER_ROLE_BINDINGS: GroupResource = GroupResource::new(GROUP, "clusterrolebindings");
 pub(crate) const ROLES: GroupResource = GroupResource::new(GROUP, "roles");
@@ -74,7 +74,8 @@ pub struct RoleRef {
 }
 
 impl PolicyRule {
-    fn covers(&self, info: &RequestInfo) -> bool {
+    /// Whether it allows a request.
+    pub(crate) fn covers(&self, info: &RequestInfo) -> bool {
         let verb = self.verbs.iter().any(|verb| verb == "*" || *verb == info.verb);
         if !verb {
             return false;

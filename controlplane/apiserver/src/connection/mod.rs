@@ -20,7 +20,7 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::io::AsyncReadExt as _;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
@@ -105,7 +105,7 @@ pub(crate) async fn look_after_answers(api: Arc<ApiServer>) {
     let mut ticks = tokio::time::interval(LOOK.min(patience / 4));
     while api.stopping.run_until_cancelled(ticks.tick()).await.is_some() {
         let others_wait = api.store.lets_slow_watchers_wait();
-        api.unread.look(if others_wait { patience.min(watch::PATIENCE_WHEN_OTHERS_WAIT) } else { patience });
+        api.unread.look(if others_wait { patience.min(watch::TIMEOUT_WHEN_OTHERS_WAIT) } else { patience });
     }
 }
 
@@ -291,9 +291,10 @@ impl<F: Future<Output = ()> + 'static> hyper::rt::Executor<F> for Streams {
     }
 }
 
-/// Drops what still comes, so that the last answer arrives.
+/// Says that nothing more is answered, and drops what still comes, so that the last answer arrives.
 async fn linger(stream: TlsStream<TcpStream>) {
     let (mut tcp, _) = stream.into_inner();
+    let _told = tcp.shutdown().await;
     let mut rest = vec![0; 16 * 1024];
     let all = async { while tcp.read(&mut rest).await.is_ok_and(|bytes| bytes > 0) {} };
     let _in_time = tokio::time::timeout(LINGER, all).await;

@@ -23,7 +23,7 @@ const BYTES_MAX: usize = 256 << 20;
 /// What an answer costs beside its bytes, about.
 const OVERHEAD_BYTES: usize = 8 * 1024;
 /// How long any answer may wait while too much is unread.
-const PATIENCE_WHEN_FULL: Duration = Duration::from_secs(5);
+const TIMEOUT_WHEN_FULL: Duration = Duration::from_secs(5);
 /// Looking at all answers is not for every request.
 const LOOK_AGAIN_MS: u64 = 100;
 
@@ -283,7 +283,7 @@ fn to_end(mut answers: Vec<Waiting>, own_bytes: usize, patience: Duration) -> (V
     answers.sort_unstable_by_key(|answer| (std::cmp::Reverse(answer.time), answer.number));
     let mut ending = Vec::new();
     for answer in answers {
-        if !(answer.keeps_up && answer.time >= patience) && (excess == 0 || answer.time < PATIENCE_WHEN_FULL) {
+        if !(answer.keeps_up && answer.time >= patience) && (excess == 0 || answer.time < TIMEOUT_WHEN_FULL) {
             continue;
         }
         ending.push(answer.number);
@@ -304,7 +304,7 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     fn waiting(number: u64, seconds: u64, what: What, bytes: usize) -> Waiting {
         Waiting { number, time: Duration::from_secs(seconds), keeps_up: false, holds: [Some(Holding { what, bytes }), None] }
@@ -317,26 +317,26 @@ mod tests {
     #[test]
     fn watchers_that_do_not_keep_up_end() {
         let watcher = |number, seconds| Waiting { keeps_up: true, ..own(number, seconds, 9) };
-        assert_eq!(to_end(vec![watcher(1, 59), watcher(2, 60), own(3, 600, 9)], 0, PATIENCE), (vec![2], 0));
+        assert_eq!(to_end(vec![watcher(1, 59), watcher(2, 60), own(3, 600, 9)], 0, TIMEOUT), (vec![2], 0));
     }
 
     #[test]
     fn too_much_unread_ends_those_that_wait_longest() {
         let answers = || vec![own(1, 4, BYTES_MAX), own(2, 6, 10), own(3, 9, 10), own(4, 8, 10)];
-        assert_eq!(to_end(answers(), BYTES_MAX, PATIENCE), (vec![], 0));
-        assert_eq!(to_end(answers(), BYTES_MAX + 15, PATIENCE), (vec![3, 4], 0));
-        assert_eq!(to_end(answers(), BYTES_MAX * 2, PATIENCE), (vec![3, 4, 2], BYTES_MAX - 30));
+        assert_eq!(to_end(answers(), BYTES_MAX, TIMEOUT), (vec![], 0));
+        assert_eq!(to_end(answers(), BYTES_MAX + 15, TIMEOUT), (vec![3, 4], 0));
+        assert_eq!(to_end(answers(), BYTES_MAX * 2, TIMEOUT), (vec![3, 4, 2], BYTES_MAX - 30));
     }
 
     #[test]
     fn what_many_hold_counts_once() {
         let many = |what: fn(u64) -> What| (0..100).map(|number| waiting(number, 9, what(number), BYTES_MAX / 10)).collect();
-        assert_eq!(to_end(many(|_| What::BytesUpTo(7)), 0, PATIENCE), (vec![], 0));
-        assert_eq!(to_end(many(|_| What::StateAt(7)), 0, PATIENCE), (vec![], 0));
+        assert_eq!(to_end(many(|_| What::BytesUpTo(7)), 0, TIMEOUT), (vec![], 0));
+        assert_eq!(to_end(many(|_| What::StateAt(7)), 0, TIMEOUT), (vec![], 0));
         // each holds another version of an object that has changed since
-        assert_eq!(to_end(many(What::StateAt), 0, PATIENCE), ((0..90).collect(), 0));
+        assert_eq!(to_end(many(What::StateAt), 0, TIMEOUT), ((0..90).collect(), 0));
         // two of each: only both together give anything back
-        assert_eq!(to_end(many(|number| What::StateAt(number / 2)), 0, PATIENCE), ((0..80).collect(), 0));
+        assert_eq!(to_end(many(|number| What::StateAt(number / 2)), 0, TIMEOUT), ((0..80).collect(), 0));
     }
 
     #[test]
@@ -365,7 +365,7 @@ mod tests {
 
     #[test]
     fn room_is_made_for_the_next_answer() {
-        let total = Arc::new(Unread { since: clock::monotonic() - PATIENCE_WHEN_FULL * 2, ..Unread::default() });
+        let total = Arc::new(Unread { since: clock::monotonic() - TIMEOUT_WHEN_FULL * 2, ..Unread::default() });
         let stuck = total.enter(Sort::Own, None, CancellationToken::new());
         stuck.hold(&Bytes::from(vec![0; BYTES_MAX + 1]));
         let _piece = stuck.hand_out(Bytes::from_static(b"a"));

@@ -67,7 +67,7 @@ pub async fn put_within_limit(
     applied: bool,
 ) -> Result<Outcome, ApiError> {
     let mut encoded = object::encode(value);
-    let before_bytes = stored_bytes(server, kind, value, expect);
+    let before_bytes = if encoded.0.len() > STORED_BYTES_MAX { stored_bytes(server, kind, value, expect) } else { 0 };
     if !fits(encoded.0.len(), before_bytes) && !applied {
         metadata::of(value).remove("managedFields");
         encoded = object::encode(value);

@@ -6,7 +6,7 @@ use trierarch_api::{ApiError, GroupResource, Kind, Object, SigningRequest, Snaps
 
 use crate::apiserver::StoreSnapshot;
 use crate::authorize::references::references;
-use crate::pipeline::pod_admission::MIRROR;
+use crate::pipeline::pod_admission::{MIRROR, is_mirror};
 use crate::pipeline::{Ctx, metadata};
 
 const ACCOUNTS: GroupResource = GroupResource::new("", "serviceaccounts");
@@ -68,7 +68,7 @@ fn pod_ranges(node: &str, new: &Value, old: &Value) -> Result<(), String> {
 
 /// What a node runs on its own account, as the masters are shown it.
 fn mirror_pod(node: &str, uid: &str, pod: &Value) -> Result<(), String> {
-    if pod["metadata"]["annotations"][MIRROR].is_null() {
+    if !is_mirror(pod) {
         return Err(format!("pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"));
     }
     if pod["spec"]["nodeName"] != node {

@@ -57,7 +57,8 @@ pub async fn service_account(server: &ApiServer, snapshot: &StoreSnapshot, ctx: 
     Ok(())
 }
 
-fn is_mirror(pod: &Value) -> bool {
+/// Whether a pod shows what a node runs on its own account.
+pub(crate) fn is_mirror(pod: &Value) -> bool {
     !pod["metadata"]["annotations"][MIRROR].is_null()
 }
 

@@ -65,7 +65,7 @@ pub fn endpoint_of(node: &Object) -> Option<Endpoint> {
 /// Connects and shakes hands; the agent's certificate is verified for its node, wherever that says it is.
 ///
 /// # Errors
-/// 502-like: 503 with what failed.
+/// 500 with what failed.
 pub async fn connect(server: &ApiServer, endpoint: &Endpoint) -> Result<AgentStream, ApiError> {
     let what = |error: &dyn std::fmt::Display| {
         let (address, port) = (endpoint.address, endpoint.port);

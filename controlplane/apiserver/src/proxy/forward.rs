@@ -192,11 +192,7 @@ pub(crate) async fn request(admitted: &Admitted<'_>) -> Result<Answer, ApiError>
     let target = target(info, &call.query);
     let mut request = hyper::Request::builder().method(call.method.as_str()).uri(&target).header("host", &host);
     for (name, value) in &call.headers {
-        let drops = HOP_BY_HOP.contains(&name.as_str())
-            || matches!(name.as_str(), "host" | "authorization" | "content-length" | "accept-encoding")
-            || name.starts_with("impersonate-")
-            || name.starts_with("x-remote-");
-        if !drops {
+        if !HOP_BY_HOP.contains(&name.as_str()) && !stays_here(name) && name != "accept-encoding" {
             request = request.header(name.as_str(), value.as_str());
         }
     }
@@ -221,6 +217,11 @@ pub(crate) async fn request(admitted: &Admitted<'_>) -> Result<Answer, ApiError>
     let base = call.path.strip_suffix(info.rest.as_str()).unwrap_or(&call.path).to_owned();
     let own_name = call.headers.get("host").unwrap_or_default().to_owned();
     Ok(answer(response, Place { base, hosts: vec![host, own_name] }))
+}
+
+/// Whether a header is meant for this server alone: whom it speaks to, who calls, and how long the body is.
+pub(super) fn stays_here(name: &str) -> bool {
+    matches!(name, "host" | "authorization" | "content-length") || name.starts_with("impersonate-") || name.starts_with("x-remote-")
 }
 
 /// The path and query at the backend.

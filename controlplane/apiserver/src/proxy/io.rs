@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
 
-/// The largest request or answer head that is read.
+/// The largest head that is read: an agent's answer to `CONNECT`.
 pub const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// Gives back what was read, then goes on reading.
@@ -20,11 +20,6 @@ impl<T> Rewound<T> {
     /// `buffered` comes before what `inner` still has.
     pub fn new(buffered: BytesMut, inner: T) -> Self {
         Self { buffered, inner }
-    }
-
-    /// The connection.
-    pub fn get_ref(&self) -> &T {
-        &self.inner
     }
 }
 

@@ -9,7 +9,7 @@ use crate::apiserver::{ApiServer, StoreSnapshot};
 use crate::proxy::agent::{self, AgentStream, Endpoint};
 use crate::proxy::io::{Rewound, read_head};
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A connection to an address in the pod network.
 pub type Tunnel = Rewound<AgentStream>;
@@ -28,7 +28,7 @@ pub async fn open(server: &ApiServer, through: &Endpoint, host: &str, port: u16)
         stream.flush().await?;
         read_head(&mut stream).await
     };
-    let head = tokio::time::timeout(PATIENCE, talk).await.map_err(|_elapsed| failed(&"i/o timeout"))?;
+    let head = tokio::time::timeout(TIMEOUT, talk).await.map_err(|_elapsed| failed(&"i/o timeout"))?;
     let (length, mut buffer) = head.map_err(|error| failed(&error))?.ok_or_else(|| failed(&"the agent closed the connection"))?;
     let head = String::from_utf8_lossy(&buffer[..length]).into_owned();
     let code = head.split(' ').nth(1).and_then(|code| code.parse::<u16>().ok()).unwrap_or(0);

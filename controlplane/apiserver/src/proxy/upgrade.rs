@@ -129,10 +129,7 @@ where
 {
     let mut request = hyper::Request::builder().method(call.method.as_str()).uri(target).header("host", host);
     for (name, value) in &call.headers {
-        let drops = matches!(name.as_str(), "host" | "authorization" | "content-length" | "transfer-encoding" | "expect")
-            || name.starts_with("impersonate-")
-            || name.starts_with("x-remote-");
-        if !drops {
+        if !forward::stays_here(name) && !matches!(name.as_str(), "transfer-encoding" | "expect") {
             request = request.header(name, value);
         }
     }
