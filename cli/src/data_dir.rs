@@ -1,28 +1,94 @@
-//! The data directory and the machine's other users: what is kept there is for root alone.
+//! The data directory: what is kept there is for root alone, and containers can live there, whatever file system is below.
+
+mod disk;
+mod loop_device;
+#[cfg(test)]
+mod stage;
+mod trial;
 
 use std::io;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
+use anyhow::Context as _;
 use trierarch_runtime::private;
 
 use crate::cluster::aside::OF_ONE_CLUSTER;
 
+pub use disk::{let_go, release};
+
 /// Directories with contents. Each is closed by itself, as the one above them may have to stay open.
-const FOLDERS: [&str; 7] = ["masters", "nodes", "images", "log", "run", "local", "builds"];
-/// How other names begin that are no stranger's: what was set aside, and what a file system brings.
-const MORE: [&str; 3] = ["aside-", "kubeconfig.", "lost+found"];
+const FOLDERS: [&str; 8] = ["masters", "nodes", "images", "log", "run", "local", "builds", disk::FOLDER];
+/// Those in which containers and unpacked images live.
+const OF_CONTAINERS: [&str; 4] = ["images", "nodes", "local", "builds"];
+/// How other names begin that are no stranger's: what was set aside, and what a killed command left.
+const MORE: [&str; 3] = ["aside-", "kubeconfig.", trial::PREFIX];
 
 /// Makes the data directory, or closes the one that is there with everything that an earlier version left open in it. One that others use as
-/// well, such as a disk with more than a cluster on it, stays as it is around what is closed.
+/// well, such as a disk with more than a cluster on it, stays as it is around what is closed. What has a file system of its own is mounted.
 ///
 /// # Errors
-/// When it cannot be made or closed, e.g. as it belongs to root and we are not.
+/// When it cannot be made, closed or mounted, e.g. as it belongs to root and we are not.
 pub fn prepare(data_dir: &Path) -> anyhow::Result<()> {
-    let closed = || -> io::Result<()> {
-        if !is_shared(data_dir)? {
-            private::create_dir(data_dir)?;
+    close(data_dir)?;
+    disk::find(data_dir, &OF_CONTAINERS).map(drop)
+}
+
+/// As [`prepare`], for commands that start containers or build images: where these cannot live, they are given a file system of their own.
+///
+/// # Errors
+/// As [`prepare`], or when containers cannot live there at all: why, and what to do about it. A new directory is removed again.
+pub fn ready(data_dir: &Path) -> anyhow::Result<()> {
+    let is_new = !data_dir.exists();
+    close(data_dir)?;
+    let provided = disk::provide(data_dir, &OF_CONTAINERS);
+    if provided.is_err() && is_new {
+        let _others_use_it_already = std::fs::remove_dir(data_dir);
+    }
+    provided
+}
+
+/// As [`ready`], for the directories of a single node.
+///
+/// # Errors
+/// As [`ready`].
+pub fn ready_for_node(data_dir: &Path, images_dir: &Path) -> anyhow::Result<()> {
+    let provide = |directory: &Path, parts: &[&str]| {
+        if !directory.exists() {
+            private::create_dir(directory).with_context(|| format!("cannot make {}", directory.display()))?;
         }
+        disk::provide(directory, parts)
+    };
+    provide(data_dir, &["containers", "pods"])?;
+    in_its_place(images_dir).map_or(Ok(()), |(above, name)| provide(above, &[name]))
+}
+
+/// Mounts a directory of images that has a file system of its own: masters need none, but others may have given it one.
+///
+/// # Errors
+/// It cannot be mounted.
+pub fn find_images(images_dir: &Path) -> anyhow::Result<()> {
+    in_its_place(images_dir).map_or(Ok(()), |(above, name)| disk::find(above, &[name]).map(drop))
+}
+
+fn in_its_place(directory: &Path) -> Option<(&Path, &str)> {
+    Some((directory.parent()?, directory.file_name()?.to_str()?))
+}
+
+/// Sets aside what a cluster's nodes had, if that is a file system of its own: it cannot be moved with the other files.
+///
+/// # Errors
+/// It is in use.
+pub fn set_nodes_aside(data_dir: &Path, now: jiff::Timestamp) -> anyhow::Result<()> {
+    let aside = format!("aside-{}-nodes", now.strftime("%Y%m%d-%H%M%S"));
+    if disk::rename(data_dir, "nodes", &aside)? {
+        eprintln!("What the nodes had is kept in {}.", data_dir.join(aside).display());
+    }
+    Ok(())
+}
+
+fn close(data_dir: &Path) -> anyhow::Result<()> {
+    let closed = || -> io::Result<()> {
+        private::create_dir_among_others(data_dir, is_ours)?;
         FOLDERS.iter().map(|folder| data_dir.join(folder)).filter(|path| path.is_dir()).try_for_each(|path| private::close(&path))
     };
     closed().map_err(|error| match error.kind() {
@@ -33,30 +99,14 @@ pub fn prepare(data_dir: &Path) -> anyhow::Result<()> {
     })
 }
 
-/// Whether something in the directory is not ours, and nobody but its owner may change what is there.
-fn is_shared(data_dir: &Path) -> io::Result<bool> {
-    let entries = match std::fs::read_dir(data_dir) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
-        entries => entries?,
-    };
-    if std::fs::metadata(data_dir)?.mode() & 0o022 != 0 {
-        return Ok(false);
-    }
-    for entry in entries {
-        let name = entry?.file_name();
-        let name = name.to_string_lossy();
-        let ours = FOLDERS.contains(&&*name) || OF_ONE_CLUSTER.contains(&&*name) || MORE.iter().any(|start| name.starts_with(start));
-        if !ours {
-            return Ok(true);
-        }
-    }
-    Ok(false)
+fn is_ours(name: &str) -> bool {
+    FOLDERS.contains(&name) || OF_ONE_CLUSTER.contains(&name) || MORE.iter().any(|start| name.starts_with(start))
 }
 
 #[cfg(test)]
 mod tests {
     use std::fs::{self, Permissions};
-    use std::os::unix::fs::PermissionsExt as _;
+    use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
 
     use super::*;
 

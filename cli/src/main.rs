@@ -166,11 +166,11 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::Down(args) => verbs::down::run(&args),
         Verb::Kubeconfig(args) => verbs::kubeconfig::run(&args),
         Verb::Node(args) => verbs::node::run(&args),
-        Verb::Image(args) => verbs::image::run(args),
-        Verb::Build(alone) => verbs::image::run(alone.into_image(verbs::image::Action::Build)),
+        Verb::Image(args) => image(args),
+        Verb::Build(alone) => image(alone.into_image(verbs::image::Action::Build)),
         Verb::Images(alone) => verbs::image::run(alone.into_image(verbs::image::Action::Ls)),
         Verb::Push(alone) => verbs::image::run(alone.into_image(verbs::image::Action::Push)),
-        Verb::Pull(alone) => verbs::image::run(alone.into_image(verbs::image::Action::Pull)),
+        Verb::Pull(alone) => image(alone.into_image(verbs::image::Action::Pull)),
         Verb::Run(args) => verbs::run::run(args),
         Verb::Ps(args) => verbs::containers::ps(&args),
         Verb::Logs(args) => verbs::containers::logs(&args),
@@ -189,6 +189,19 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::Supervise(args) => verbs::supervise::run(&args),
         Verb::NodeInit(args) => verbs::node_init::run(&args),
     }
+}
+
+/// Commands with images, after there is a place where these can be unpacked.
+fn image(args: verbs::image::Args) -> anyhow::Result<()> {
+    use verbs::image::Action;
+    let data_dir = std::path::absolute(&args.data_dir)?;
+    match args.action {
+        Action::Build(_) => data_dir::ready(&data_dir)?,
+        // they store archives, which can lie anywhere; whoever needs more says what is in the way
+        Action::Pull(_) | Action::Import { .. } => drop(data_dir::ready(&data_dir)),
+        _ => {}
+    }
+    verbs::image::run(args)
 }
 
 #[cfg(test)]

@@ -2,10 +2,13 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails here")]
 
 use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
+use std::net::{TcpStream, UdpSocket};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
+
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
 
 /// A data directory of its own with an image `box:1`: busybox and links to it.
 struct World {
@@ -191,6 +194,78 @@ fn a_published_port_leads_to_the_container() {
     eventually("its removal by --rm", || world.good(&["ps", "-aq"]).is_empty());
     eventually("an empty place", || std::fs::read_dir(world.path("data/local/data")).unwrap().next().is_none());
     world.nothing_is_left();
+}
+
+/// Runs a test on a machine of its own, as far as networks and the mounts of `/run/trierarch` and `/etc/resolv.conf` go.
+fn on_another_machine(resolv_conf: &Path, test: impl FnOnce() + Send) {
+    let (none, file): (Option<&str>, _) = (None, MsFlags::MS_BIND);
+    let stage = || {
+        unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_NEWNET).unwrap();
+        mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+        std::fs::create_dir_all("/run/trierarch").unwrap();
+        mount(none, "/run/trierarch", Some("tmpfs"), MsFlags::empty(), none).unwrap();
+        mount(Some(resolv_conf), "/etc/resolv.conf", none, file, none).unwrap();
+        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+        test();
+    };
+    if let Err(panic) = std::thread::scope(|scope| scope.spawn(stage).join()) {
+        std::panic::resume_unwind(panic);
+    }
+}
+
+/// A name server of this machine: every name has the address `192.0.2.LAST`.
+fn name_server(address: &str, last: u8) {
+    let socket = UdpSocket::bind((address, 53)).unwrap();
+    std::thread::spawn(move || {
+        let mut buffer = [0; 512];
+        while let Ok((_, from)) = socket.recv_from(&mut buffer) {
+            let name_end = 12 + buffer[12..].iter().position(|byte| *byte == 0).unwrap();
+            let has_address = buffer[name_end + 1..name_end + 3] == [0, 1];
+            let header = [buffer[0], buffer[1], 0x81, 0x80, 0, 1, 0, u8::from(has_address), 0, 0, 0, 0];
+            let mut answer = [&header, &buffer[12..name_end + 5]].concat();
+            if has_address {
+                answer.extend([0xc0, 12, 0, 1, 0, 1, 0, 0, 0, 60, 0, 4, 192, 0, 2, last]);
+            }
+            socket.send_to(&answer, from).unwrap();
+        }
+    });
+}
+
+#[test]
+fn containers_resolve_what_the_machine_resolves() {
+    let place = tempfile::tempdir().unwrap();
+    let resolv_conf = place.path().join("resolv.conf");
+    std::fs::write(&resolv_conf, "nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch .\n").unwrap();
+    on_another_machine(&resolv_conf, || {
+        name_server("127.0.0.53", 7);
+        name_server("127.0.0.1", 8);
+        let world = World::new();
+        let ask = ["nslookup", "shop.example.test"];
+        let context = world.path("context");
+        let build = "FROM box:1\nRUN nslookup shop.example.test | grep 192.0.2.7\n";
+        world.good(&["build", "-t", "asks:1", write(&context, build)]);
+        let shown = world.good(&[&["run", "--rm", "box:1"], &ask[..]].concat());
+        assert!(shown.contains("192.0.2.7"), "{shown}");
+        let id = world.good(&["run", "-d", "--name", "stays", "box:1", "sleep", "1000"]);
+        let resolves = || world.good(&[&["exec", "stays"], &ask[..]].concat());
+        assert!(resolves().contains("192.0.2.7"));
+        std::fs::write(&resolv_conf, "nameserver 127.0.0.1\n").unwrap();
+        assert!(resolves().contains("192.0.2.8"), "the machine has joined another network");
+        let keeper = || -> i32 {
+            let noted = std::fs::read_to_string(world.path("data/local/data").join(id.trim()).join("keeper")).unwrap();
+            noted.split(' ').next().unwrap().parse().unwrap()
+        };
+        let first = keeper();
+        nix::sys::signal::kill(nix::unistd::Pid::from_raw(first), nix::sys::signal::Signal::SIGKILL).unwrap();
+        eventually("another process for the one that was killed", || world.call(&["ps"]).status.success() && keeper() != first);
+        assert!(resolves().contains("192.0.2.8"));
+        let second = format!("/proc/{}/cmdline", keeper());
+        world.good(&["rm", "-f", "stays"]);
+        eventually("its end with the container", || {
+            std::fs::read(&second).is_ok_and(|line| line.is_empty()) || !Path::new(&second).exists()
+        });
+        world.nothing_is_left();
+    });
 }
 
 #[test]

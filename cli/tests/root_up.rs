@@ -63,7 +63,7 @@ impl Place {
             assert!(!line.contains(self.dir.path().to_str().unwrap()), "still runs: {line}");
         }
         let files: Vec<_> = std::fs::read_dir(self.data()).into_iter().flatten().flatten().map(|entry| entry.file_name()).collect();
-        assert!(files.iter().all(|name| name == "images" || name == "log"), "{files:?}");
+        assert!(files.iter().all(|name| ["images", "log", "disk"].iter().any(|kept| name == kept)), "{files:?}");
     }
 }
 
@@ -81,7 +81,9 @@ fn text(output: &Output) -> String {
 fn signalled(place: &Place, signal: Signal) -> Option<i32> {
     let mut child: Child = place.up().stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
-    assert!(lines.any(|line| line.unwrap().contains("waiting for a master")), "up waits for a master first");
+    // a fast start has no moment without a master
+    let waits = |line: String| ["waiting for a master", "masters: "].iter().any(|text| line.contains(text));
+    assert!(lines.any(|line| waits(line.unwrap())), "up says what it waits for");
     kill(Pid::from_raw(i32::try_from(child.id()).unwrap()), signal).unwrap();
     let rest: Vec<String> = lines.map_while(Result::ok).collect();
     assert!(rest.iter().any(|line| line == "error: interrupted"), "{rest:?}");

@@ -21,7 +21,7 @@ const LAST_ID_KEY: &[u8] = b"trierarch.internal/counters//member-id";
 /// How much of a stranger's name is logged.
 const NAME_BYTES_SHOWN: usize = 64;
 /// How long a master waits for the store while it serves a join.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A master's request to join.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -144,7 +144,7 @@ impl Joiner {
             tls: Arc::new(tls),
             token: None,
             user_agent: "trierarch-join".to_owned(),
-            timeout: PATIENCE,
+            timeout: TIMEOUT,
         })
         .map_err(failed)?;
         Ok(Self { client, token, servers })
@@ -248,9 +248,9 @@ impl Door {
         let failed = |error: StoreError| trierarch_apiserver::apiserver::store_error(&error);
         for lost in replaced(&self.store.status().members, &member) {
             tracing::warn!(name = application.name, lost, by = id, "A master came with an empty directory, it takes its former place");
-            self.store.remove_member(lost, PATIENCE).await.map_err(failed)?;
+            self.store.remove_member(lost, TIMEOUT).await.map_err(failed)?;
         }
-        self.store.add_member(member, PATIENCE).await.map_err(failed)
+        self.store.add_member(member, TIMEOUT).await.map_err(failed)
     }
 }
 
@@ -263,7 +263,7 @@ fn replaced(members: &[Member], new: &Member) -> Vec<NodeId> {
 async fn next_id(store: &Store, name: &str) -> Result<NodeId, ApiError> {
     let failed = |error: StoreError| trierarch_apiserver::apiserver::store_error(&error);
     loop {
-        let view = store.linearizable_view(PATIENCE).await.map_err(failed)?;
+        let view = store.linearizable_view(TIMEOUT).await.map_err(failed)?;
         let current = view.get(LAST_ID_KEY);
         let last: NodeId = current.as_ref().and_then(|record| serde_json::from_slice(&record.value).ok()).unwrap_or(1);
         let key = Bytes::from_static(LAST_ID_KEY);
@@ -282,7 +282,7 @@ async fn next_id(store: &Store, name: &str) -> Result<NodeId, ApiError> {
                 time_unix_ms: crate::clock::now().as_millisecond(),
             },
         };
-        if let Committed::At(_) = store.txn(txn, PATIENCE).await.map_err(failed)? {
+        if let Committed::At(_) = store.txn(txn, TIMEOUT).await.map_err(failed)? {
             return Ok(last + 1);
         }
     }

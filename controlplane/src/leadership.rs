@@ -17,7 +17,7 @@ use crate::masters;
 use crate::signer::Signer;
 
 /// How long a new leader waits for its first linearizable read before it looks whether it still leads.
-const PATIENCE: Duration = Duration::from_secs(5);
+const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// What leader-only parts need.
 #[derive(Clone)]
@@ -101,7 +101,7 @@ fn keeps(now: Leadership, term: Option<Term>) -> bool {
 
 async fn start(parts: &Parts, term: Term) -> anyhow::Result<Running> {
     // everything that was acknowledged before this term is visible from here on
-    parts.store.linearizable_view(PATIENCE).await?;
+    parts.store.linearizable_view(TIMEOUT).await?;
     let elected_at: Timestamp = crate::clock::now();
     let local = |user: &str| Local::new(Arc::clone(&parts.server), User::system(user)).fenced(term);
     let cluster = Arc::new(InProcess::new(local("system:kube-controller-manager")));

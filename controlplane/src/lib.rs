@@ -7,6 +7,7 @@
 
 pub mod bootstrap;
 pub mod clock;
+mod data_dir;
 pub mod disaster;
 pub mod endpoints;
 pub mod identity;

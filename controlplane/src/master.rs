@@ -10,7 +10,6 @@ use jiff::{SignedDuration, Timestamp};
 use trierarch_api::Registry;
 use trierarch_apiserver::{ServiceAccountKeys, Settings};
 use trierarch_client::JoinToken;
-use trierarch_images::private;
 use trierarch_raft::{Store, StoreConfig};
 
 use crate::bootstrap::{self, Facts};
@@ -18,10 +17,10 @@ use crate::identity::pki::{self, Pki};
 use crate::identity::{Bundle, LEAF_LIFETIME, Names};
 use crate::join::{self, Application, Door, Joiner, Membership};
 use crate::leadership::{self, Parts};
-use crate::masters;
 use crate::raft_api::RaftApi;
 use crate::registry;
 use crate::replication::Replication;
+use crate::{data_dir, masters};
 
 /// How a master begins.
 #[derive(Clone, Debug)]
@@ -133,8 +132,7 @@ pub fn run(config: MasterConfig) -> anyhow::Result<()> {
 
 /// The id and the bundle of this member: from disk, made anew, or from the cluster that it joins.
 async fn identify(config: &MasterConfig) -> anyhow::Result<(Membership, Bundle, Option<Joiner>)> {
-    // The store holds Secrets; an earlier version left it open.
-    private::create_dir(&config.data_dir).with_context(|| format!("cannot make {}", config.data_dir.display()))?;
+    data_dir::prepare(&config.data_dir).with_context(|| format!("cannot make {}", config.data_dir.display()))?;
     let bundle = pki::load_bundle(&config.data_dir)?;
     let membership = join::load_membership(&config.data_dir)?;
     if let (Start::Join { token, .. }, Some(bundle)) = (&config.start, &bundle)

@@ -11,7 +11,7 @@ use crate::bootstrap::Facts;
 use crate::identity::{Names, Reserved};
 
 /// How long one attempt to write may take.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait after one that failed.
 const PAUSE: Duration = Duration::from_secs(1);
 
@@ -42,7 +42,7 @@ pub async fn announce(store: Store, names: Names) {
 
 async fn write(store: &Store, master: &str, listed: &Listed) -> Result<(), StoreError> {
     let key = key(store.node_id());
-    if read(&store.linearizable_view(PATIENCE).await?, store.node_id()).as_ref() == Some(listed) {
+    if read(&store.linearizable_view(TIMEOUT).await?, store.node_id()).as_ref() == Some(listed) {
         return Ok(());
     }
     let value = Bytes::from(serde_json::to_vec(listed).expect("plain text always serializes"));
@@ -57,7 +57,7 @@ async fn write(store: &Store, master: &str, listed: &Listed) -> Result<(), Store
             time_unix_ms: crate::clock::now().as_millisecond(),
         },
     };
-    store.txn(txn, PATIENCE).await.map(drop)
+    store.txn(txn, TIMEOUT).await.map(drop)
 }
 
 fn read(view: &View, id: NodeId) -> Option<Listed> {

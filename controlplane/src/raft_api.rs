@@ -20,7 +20,7 @@ mod gather;
 /// Chunks of a backup that wait for a slow reader.
 const CHUNKS_WAITING_MAX: usize = 4;
 /// How long a change of the members may take.
-const CHANGE_PATIENCE: std::time::Duration = std::time::Duration::from_secs(10);
+const CHANGE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(10);
 
 /// What the routes answer from.
 pub struct RaftApi {
@@ -122,7 +122,7 @@ struct Removed {
 
 async fn remove(request: HttpRequest, api: web::Data<RaftApi>, removed: web::Query<Removed>) -> HttpResponse {
     tracing::info!(user = caller(&request), member = removed.id, "Asked to remove a member");
-    answer(api.store.remove_member(removed.id, CHANGE_PATIENCE).await)
+    answer(api.store.remove_member(removed.id, CHANGE_TIMEOUT).await)
 }
 
 /// The authenticated caller's name, as the guard of these routes has left it.

@@ -35,9 +35,9 @@ use self::peers::{FETCH_PATH, OverTls};
 use crate::identity::Bundle;
 
 /// How long a majority may take to agree.
-const WRITE_PATIENCE: Duration = Duration::from_secs(10);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a read waits to be told that it is current, before it is answered from what is known here.
-const READ_PATIENCE: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How soon a push hears that there is no majority any more.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often this master's store is looked at for what was named there directly.
@@ -109,7 +109,7 @@ impl Replication {
         if self.raft.status().no_quorum.is_some() {
             return self.raft.view();
         }
-        self.raft.linearizable_view(READ_PATIENCE).await.unwrap_or_else(|_no_answer| self.raft.view())
+        self.raft.linearizable_view(READ_TIMEOUT).await.unwrap_or_else(|_no_answer| self.raft.view())
     }
 
     /// Returns why nothing can be agreed on, as soon as that is so.
@@ -139,9 +139,9 @@ impl Replication {
                 });
                 txn.ops.push(Op::Put { key, value: serde_json::to_vec(entry)?.into(), split: 0, terms: Vec::new() });
             }
-            match self.raft.txn(txn, WRITE_PATIENCE).await? {
+            match self.raft.txn(txn, WRITE_TIMEOUT).await? {
                 Committed::At(_) => return Ok(changes),
-                Committed::Refused(_) => view = self.raft.linearizable_view(WRITE_PATIENCE).await?,
+                Committed::Refused(_) => view = self.raft.linearizable_view(WRITE_TIMEOUT).await?,
             }
         }
     }
@@ -391,7 +391,7 @@ impl Replication {
             let guards = vec![Guard::Revision { key: key.clone(), revision: record.revision }];
             // somebody else may have been faster
             let _refused =
-                self.raft.txn(Txn { id: TxnId::random(), guards, ops: vec![Op::Delete { key }], cause: cause() }, WRITE_PATIENCE).await?;
+                self.raft.txn(Txn { id: TxnId::random(), guards, ops: vec![Op::Delete { key }], cause: cause() }, WRITE_TIMEOUT).await?;
         }
         Ok(())
     }

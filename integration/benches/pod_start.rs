@@ -23,7 +23,7 @@ use trierarch_integration::options;
 use trierarch_integration::wait::now;
 
 /// A pod that has not started by then will not.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 
 struct Options {
     kubeconfig: String,
@@ -85,7 +85,7 @@ async fn prepare_namespace(client: &Client, name: &str) -> Result<()> {
     }
     let accounts: Api<ServiceAccount> = Api::namespaced(client.clone(), name);
     let mut events = std::pin::pin!(accounts.watch(&WatchParams::default().fields("metadata.name=default"), "0").await?);
-    let account = tokio::time::timeout(PATIENCE, events.try_next()).await.context("the namespace has no service account")??;
+    let account = tokio::time::timeout(TIMEOUT, events.try_next()).await.context("the namespace has no service account")??;
     account.map(drop).context("the watch for the service account ended")
 }
 
@@ -152,7 +152,7 @@ impl Bench {
             anyhow::Ok(sent)
         };
         let (running, sent) =
-            tokio::time::timeout(PATIENCE, futures::future::try_join(watch, create)).await.context("not all pods ran")??;
+            tokio::time::timeout(TIMEOUT, futures::future::try_join(watch, create)).await.context("not all pods ran")??;
         Ok(sent.iter().filter_map(|(name, start)| Some(running.get(name)?.duration_since(*start).as_secs_f64())).collect())
     }
 
@@ -170,7 +170,7 @@ impl Bench {
             }
             anyhow::Ok(())
         };
-        tokio::time::timeout(PATIENCE, gone).await.context("pods do not go")?
+        tokio::time::timeout(TIMEOUT, gone).await.context("pods do not go")?
     }
 }
 

@@ -14,7 +14,7 @@ use serde_json::Value;
 use crate::wait::until;
 
 /// How long a killed process may take to be gone.
-const END_PATIENCE: Duration = Duration::from_secs(30);
+const END_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A cluster. Dropping it takes it down.
 pub struct Cluster {
@@ -322,7 +322,7 @@ impl Cluster {
         let Ok(pid) = self.pid(master) else { return Ok(()) };
         // it may have ended meanwhile
         let _gone = kill(Pid::from_raw(pid), Signal::SIGKILL);
-        until("the end of a master", END_PATIENCE, || {
+        until("the end of a master", END_TIMEOUT, || {
             let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
             let state = stat.rsplit_once(") ").map_or("gone", |(_, rest)| rest.get(..1).unwrap_or_default());
             ensure!(["gone", "Z"].contains(&state), "{stat}");

@@ -259,7 +259,7 @@ fn tell(moments: &[Moment]) -> String {
 mod tests {
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TIMEOUT: Duration = Duration::from_secs(60);
 
     /// Plays calls of which each ends before the next begins.
     fn one_by_one(calls: &[(Operation, Seen)]) -> Record {
@@ -272,7 +272,7 @@ mod tests {
     }
 
     fn check(record: &Record, explicable: bool) {
-        let outcome = record.check(PATIENCE);
+        let outcome = record.check(TIMEOUT);
         assert_eq!(outcome.is_ok(), explicable, "{outcome:?}");
     }
 
@@ -289,7 +289,7 @@ mod tests {
             (Write(6), Seen::Done),
             (Read, Seen::Value(6)),
         ]);
-        assert_eq!(record.check(PATIENCE), Ok(Judged { objects: 1, answered: 8, unknown: 0 }));
+        assert_eq!(record.check(TIMEOUT), Ok(Judged { objects: 1, answered: 8, unknown: 0 }));
     }
 
     #[test]
@@ -387,7 +387,7 @@ mod tests {
             let call = record.begin(object, 0, Operation::Read);
             record.end(call, Seen::Value(value));
         }
-        let violations = record.check(PATIENCE).unwrap_err();
+        let violations = record.check(TIMEOUT).unwrap_err();
         assert!(
             matches!(&violations[..], [one] if one.starts_with("bad: no order explains") && one.contains("Value(2)")),
             "{violations:?}"
@@ -412,6 +412,6 @@ mod tests {
             }
             (held, next) = (next, next + 1);
         }
-        assert_eq!(record.check(PATIENCE), Ok(Judged { objects: 1, answered: 31, unknown: 10 }));
+        assert_eq!(record.check(TIMEOUT), Ok(Judged { objects: 1, answered: 31, unknown: 10 }));
     }
 }

@@ -21,7 +21,7 @@ use crate::linearizability::{Call, Operation, Record, Seen};
 use crate::wait::now;
 
 /// A client that has waited so long for an answer takes another connection: what became of the request is unknown to it.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A pause after an error, as a client that means well makes it.
 const ERROR_PAUSE: Duration = Duration::from_millis(10);
 /// How many clients share an object.
@@ -29,7 +29,7 @@ const SHARERS: usize = 3;
 /// After how many requests a client leaves a shared object for the next one.
 const REQUESTS_EACH: u64 = 12;
 /// How long the judge may need for one object.
-const JUDGE_PATIENCE: Duration = Duration::from_secs(60);
+const JUDGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Clients that write until they are told to stop.
 pub struct Load {
@@ -62,7 +62,7 @@ impl Findings {
     pub fn judge(&self) -> Result<String> {
         let violations = self.history.violations();
         ensure!(violations.is_empty(), "{} violations:\n{}", violations.len(), violations.join("\n"));
-        let judged = self.record.check(JUDGE_PATIENCE);
+        let judged = self.record.check(JUDGE_TIMEOUT);
         let judged = judged.map_err(|found| anyhow::anyhow!("{} objects are not linearizable:\n{}", found.len(), found.join("\n")))?;
         Ok(format!(
             "{}; linearizable: {} objects with {} answered requests and {} of unknown outcome",
@@ -80,7 +80,7 @@ fn lock(notes: &Mutex<Notes>) -> MutexGuard<'_, Notes> {
 
 async fn api(entrance: &Kubeconfig) -> Result<Api<ConfigMap>> {
     let mut config = Config::from_custom_kubeconfig(entrance.clone(), &KubeConfigOptions::default()).await?;
-    (config.connect_timeout, config.read_timeout) = (Some(ANSWER_PATIENCE), None);
+    (config.connect_timeout, config.read_timeout) = (Some(ANSWER_TIMEOUT), None);
     // each refusal is to be seen, and what was sent once must not be sent again
     config.default_retry = false;
     Ok(Api::default_namespaced(Client::try_from(config)?))
@@ -127,7 +127,7 @@ pub fn ask_once<T>(entrance: &Kubeconfig, ask: impl AsyncFnOnce(&Api<ConfigMap>)
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let api = api(entrance).await?;
-        Ok(classify(tokio::time::timeout(ANSWER_PATIENCE, ask(&api)).await))
+        Ok(classify(tokio::time::timeout(ANSWER_TIMEOUT, ask(&api)).await))
     })
 }
 
@@ -158,7 +158,7 @@ impl Writer {
         let name = format!("{}-c{}-{}", self.label, self.id, self.names);
         self.names += 1;
         let manifest = object(&name, &self.label, None)?;
-        let answer = classify(tokio::time::timeout(ANSWER_PATIENCE, self.api.create(&PostParams::default(), &manifest)).await);
+        let answer = classify(tokio::time::timeout(ANSWER_TIMEOUT, self.api.create(&PostParams::default(), &manifest)).await);
         lock(&self.notes).history.note_creation(self.id, name, &answer, now());
         if answer.undecided() { self.reconnect().await } else { Ok(()) }
     }
@@ -198,19 +198,19 @@ impl Writer {
         let post = PostParams::default();
         let version = self.seen.as_ref().and_then(|seen| seen.metadata.resource_version.clone());
         let outcome = match operation {
-            Operation::Read => tokio::time::timeout(ANSWER_PATIENCE, self.api.get(name)).await,
+            Operation::Read => tokio::time::timeout(ANSWER_TIMEOUT, self.api.get(name)).await,
             Operation::Create(new) => {
                 let manifest = object(name, &self.label, Some(new))?;
-                tokio::time::timeout(ANSWER_PATIENCE, self.api.create(&post, &manifest)).await
+                tokio::time::timeout(ANSWER_TIMEOUT, self.api.create(&post, &manifest)).await
             }
             Operation::Write(new) => {
                 let manifest = object(name, &self.label, Some(new))?;
-                tokio::time::timeout(ANSWER_PATIENCE, self.api.replace(name, &post, &manifest)).await
+                tokio::time::timeout(ANSWER_TIMEOUT, self.api.replace(name, &post, &manifest)).await
             }
             Operation::Swap { new, .. } => {
                 let mut manifest = object(name, &self.label, Some(new))?;
                 manifest.metadata.resource_version = version;
-                tokio::time::timeout(ANSWER_PATIENCE, self.api.replace(name, &post, &manifest)).await
+                tokio::time::timeout(ANSWER_TIMEOUT, self.api.replace(name, &post, &manifest)).await
             }
         };
         Ok(classify(outcome))

@@ -26,7 +26,7 @@ const NAME: &str = "lk";
 const NETWORK: &str = "10.131.78.0";
 const PORT: &str = "16644";
 /// How long a condition may take on a machine that is busy with other things.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Clients have settled when each got so many acknowledgements.
 const SETTLED: usize = 5;
 /// How long a stopped leader stays stopped: several elections.
@@ -84,7 +84,7 @@ fn main() -> ExitCode {
 
 /// One round; how long each client had no acknowledged write, the one that waited longest last.
 fn strike(cluster: &Cluster, load: &Load, fault: Fault) -> Result<Vec<Duration>> {
-    let leader = cluster.settled(PATIENCE)?;
+    let leader = cluster.settled(TIMEOUT)?;
     let pid = Pid::from_raw(cluster.pid(&leader)?);
     let struck = now();
     match fault {
@@ -92,15 +92,15 @@ fn strike(cluster: &Cluster, load: &Load, fault: Fault) -> Result<Vec<Duration>>
         Fault::Paused => kill(pid, Signal::SIGSTOP)?,
         Fault::HandedOver => drop(succeed(&mut cluster.trierarch(&["raft", "transfer"]))?),
     }
-    let settled = until("every client writes again", PATIENCE, || load.everybody_wrote(SETTLED, struck));
+    let settled = until("every client writes again", TIMEOUT, || load.everybody_wrote(SETTLED, struck));
     if fault == Fault::Paused {
-        let resumed = until("the end of the pause", PATIENCE, || {
+        let resumed = until("the end of the pause", TIMEOUT, || {
             ensure!(struck.elapsed() >= PAUSE, "it is not over");
             Ok(())
         });
         kill(pid, Signal::SIGCONT)?;
         resumed?;
-        until("every client writes after it", PATIENCE, || load.everybody_wrote(SETTLED, struck + PAUSE))?;
+        until("every client writes after it", TIMEOUT, || load.everybody_wrote(SETTLED, struck + PAUSE))?;
     }
     settled?;
     let mut gaps = load.gaps(struck, now());
@@ -114,14 +114,14 @@ fn run(options: &Options) -> Result<()> {
     let mut cluster = Cluster::up(NAME, &data_dir, &["--network", NETWORK, "--port", PORT])?;
     let watches: Vec<Watching> = (0..6).map(|_| Watching::config_maps(&cluster.kubeconfig(), NAME)).collect::<Result<_>>()?;
     for watch in &watches {
-        until("the watches' first lists", PATIENCE, || {
+        until("the watches' first lists", TIMEOUT, || {
             ensure!(watch.lists() == 1, "{} lists", watch.lists());
             Ok(())
         })?;
     }
     let load = Load::start(&cluster.kubeconfig(), NAME, options.clients)?;
     let began = now();
-    until("every client writes", PATIENCE, || load.everybody_wrote(SETTLED, began))?;
+    until("every client writes", TIMEOUT, || load.everybody_wrote(SETTLED, began))?;
     let mut gaps: Vec<(Fault, Duration)> = Vec::new();
     let mut everybodys: Vec<Duration> = Vec::new();
     for (round, fault) in options.rounds.iter().enumerate() {
@@ -158,7 +158,7 @@ fn run(options: &Options) -> Result<()> {
     println!("     Killed, gaps of all {} clients: p50 {p50}, p99 {p99}", options.clients);
     println!("     {}", findings.judge()?);
     for watch in &watches {
-        until("every write in every watch", PATIENCE, || {
+        until("every write in every watch", TIMEOUT, || {
             let seen = watch.seen();
             let missing = findings.history.created().iter().filter(|name| !seen.contains(*name)).count();
             ensure!(missing == 0, "{missing} were not seen; errors: {:?}", watch.errors());

@@ -28,7 +28,7 @@ const NAME: &str = "std";
 const NETWORK: &str = "10.131.83.0";
 const PORT: &str = "16744";
 /// How long a condition may take on a machine that is busy with other things.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// Clients write when each got so many acknowledgements.
 const SETTLED: usize = 5;
 /// How often it is told how things stand.
@@ -103,10 +103,10 @@ fn attempt(options: &Options) -> Result<()> {
     let data_dir = PathBuf::from("/var/tmp/trierarch-test").join(NAME);
     Cluster::remove_leftovers(&data_dir)?;
     let mut cluster = Cluster::up(NAME, &data_dir, &["--network", NETWORK, "--port", PORT, "--nodes", "1"])?;
-    cluster.settled(PATIENCE)?;
+    cluster.settled(TIMEOUT)?;
     let load = Load::start(&cluster.kubeconfig(), NAME, options.clients)?;
     let loaded = now();
-    until("every client writes", PATIENCE, || load.everybody_wrote(SETTLED, loaded))?;
+    until("every client writes", TIMEOUT, || load.everybody_wrote(SETTLED, loaded))?;
 
     let reign = Reign::read(&cluster.raft_status()?)?;
     let mut listener = Listener::start(&mut cluster.trierarch(&["raft", "events", "-f", "-o", "json"]), reign.clone())?;
@@ -116,7 +116,7 @@ fn attempt(options: &Options) -> Result<()> {
     let mut reported = began;
     while began.elapsed() < period {
         let report = REPORT_INTERVAL.min(period.saturating_sub(reported - began));
-        let (account, _) = until("the end of the period", PATIENCE + REPORT_INTERVAL, || {
+        let (account, _) = until("the end of the period", TIMEOUT + REPORT_INTERVAL, || {
             ensure!(reported.elapsed() >= report, "it is not over");
             listener.account()
         })?;
@@ -134,7 +134,7 @@ fn attempt(options: &Options) -> Result<()> {
     }
     let (percent, account) = (busy.percent()?, listener.account()?);
     let gap = load.longest_gap(began, now());
-    until("every client still writes", PATIENCE, || load.everybody_wrote(SETTLED, reported))?;
+    until("every client still writes", TIMEOUT, || load.everybody_wrote(SETTLED, reported))?;
     // the masters may be asked at different moments, and the load goes on: only who leads, in which term, is compared
     let status = cluster.raft_status()?;
     drop(busy);

@@ -54,11 +54,11 @@ fn is_decision(path: &Path) -> bool {
         "/topology.rs",
         "experiment/table.rs",
         "experiment/validate.rs",
-        "raft/src/ballot.rs",
-        "raft/src/majority.rs",
-        "raft/src/reign_check.rs",
-        "raft/src/succession.rs",
-        "raft/src/told.rs",
+        "raft/src/election/majority.rs",
+        "raft/src/election/successor.rs",
+        "raft/src/election/vote_refusal.rs",
+        "raft/src/replication/announced.rs",
+        "raft/src/replication/leadership_check.rs",
     ];
     // named after a decision, but they carry out: a netlink shell, and two verbs of kubectl
     let shells = ["network/src/apply.rs", "kubectl/verbs/apply.rs", "kubectl/verbs/diff.rs"];
@@ -85,6 +85,58 @@ fn decisions_know_no_runtime() {
     }
     assert!(decisions > 10, "the names of decision files have changed");
     assert!(problems.is_empty(), "{problems:#?}");
+}
+
+/// Whether code names one of these paths of its own crate, alone or in a list.
+fn names(code: &str, paths: &[&str]) -> bool {
+    let is_end = |rest: &str| !rest.starts_with(|next: char| next.is_alphanumeric() || next == '_');
+    let is_one = |path: &str| paths.iter().any(|wanted| path.trim_start().strip_prefix(wanted).is_some_and(is_end));
+    code.split("crate::").skip(1).any(|path| match path.strip_prefix('{') {
+        Some(list) => list.split(';').next().unwrap_or_default().split(',').any(is_one),
+        None => is_one(path),
+    })
+}
+
+#[test]
+fn a_path_is_found_alone_and_in_a_list() {
+    for code in [
+        "use crate::store::Store;",
+        "use crate::store;",
+        "use crate::{\n    disk, store::{Store, StoreError},\n};",
+        "crate::Store::open(config)",
+    ] {
+        assert!(names(code, &["store", "Store"]), "{code}");
+    }
+    for code in
+        ["use crate::storage;", "use crate::{disk, store_size};", "use crate::StoreConfig;", "use crate::disk;\nlet (disk, store) = it;"]
+    {
+        assert!(!names(code, &["store", "Store"]), "{code}");
+    }
+}
+
+/// Where the source of a crate is, the file at its top, and how others would import it.
+const TOPS: &[(&str, &str, &[&str])] = &[("raft/src", "store", &["store", "Store"])];
+
+/// The file at the top of a crate knows all others. What they need of it belongs in a file below them, or all of them are one circle.
+#[test]
+fn nothing_below_imports_the_file_at_the_top() {
+    for &(source, top, paths) in TOPS {
+        let source = root().join(source);
+        let files: Vec<_> = sources().into_iter().filter(|path| path.starts_with(&source)).collect();
+        assert!(files.contains(&source.join(top).with_extension("rs")), "{top} is not there any more");
+        // tests may use everything
+        let is_below = |path: &&PathBuf| {
+            let within = path.strip_prefix(&source).expect("it is there").with_extension("");
+            !within.iter().any(|part| part == "tests") && within != Path::new("lib") && within != Path::new(top)
+        };
+        let imports_it = |path: &&PathBuf| {
+            let content = text(path);
+            let code = content.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+            names(&code.lines().filter(|line| !line.trim_start().starts_with("//")).collect::<Vec<_>>().join("\n"), paths)
+        };
+        let upwards: Vec<_> = files.iter().filter(is_below).filter(imports_it).collect();
+        assert!(upwards.is_empty(), "import {top} from below: {upwards:#?}");
+    }
 }
 
 #[test]

@@ -23,9 +23,9 @@ const COLLECTION: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequest
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const SERVING_SIGNER: &str = "kubernetes.io/kubelet-serving";
 /// How long an approval may take before the request is made anew.
-const APPROVAL_PATIENCE: Duration = Duration::from_secs(20);
+const APPROVAL_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long a watch may say nothing before the request is read again.
-const WATCH_PATIENCE: Duration = Duration::from_secs(4);
+const WATCH_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait after a watch that did not begin.
 const WATCH_PAUSE: Duration = Duration::from_millis(200);
 
@@ -106,7 +106,8 @@ impl Identity {
     /// # Errors
     /// [`BootstrapError`]; a wrong pin, a missing token and a denial are final.
     pub async fn obtain(join: Join) -> Result<Self, BootstrapError> {
-        std::fs::create_dir_all(&join.pki_dir).map_err(|source| BootstrapError::File { path: join.pki_dir.clone(), source })?;
+        trierarch_runtime::private::create_dir(&join.pki_dir)
+            .map_err(|source| BootstrapError::File { path: join.pki_dir.clone(), source })?;
         let authority_pem = authority(&join).await?;
         let (certificate, key) = match load(&join.pki_dir, "client")? {
             Some(pair) if remaining(&pair.0).is_some_and(|left| left.is_positive()) => pair,
@@ -171,11 +172,19 @@ impl Identity {
                 Ok(())
             };
             let renewed = renewed.await;
-            if matches!(renewed, Err(BootstrapError::Denied(_))) {
-                own_names = false;
-            }
+            own_names = asks_for_names(own_names, &renewed);
             report("serving", renewed).await;
         }
+    }
+}
+
+/// Whether the next serving certificate is to have the node's name and addresses. Whose they are changes: the first that is refused them does
+/// without, the one after it tries again.
+fn asks_for_names(before: bool, outcome: &Result<(), BootstrapError>) -> bool {
+    match outcome {
+        Ok(()) => true,
+        Err(BootstrapError::Denied(_)) => false,
+        Err(_) => before,
     }
 }
 
@@ -277,7 +286,7 @@ async fn signed(client: &Client, request: &str, signer: &str, usages: &[&str]) -
     let name = created["metadata"]["name"].as_str().unwrap_or_default().to_owned();
     tracing::info!(name, signer, "Asked for a certificate");
     let waiting = decided(client, &name, created["metadata"]["resourceVersion"].as_str().unwrap_or_default());
-    tokio::time::timeout(APPROVAL_PATIENCE, waiting).await.unwrap_or(Err(BootstrapError::NotApproved(name)))
+    tokio::time::timeout(APPROVAL_TIMEOUT, waiting).await.unwrap_or(Err(BootstrapError::NotApproved(name)))
 }
 
 /// Waits for the outcome of a request. Watches, and asks again whenever a watch ends, fails or says nothing for a while: a change that one
@@ -286,7 +295,7 @@ async fn decided(client: &Client, name: &str, created: &str) -> Result<String, B
     let path = format!("{COLLECTION}/{name}");
     let mut version = created.to_owned();
     loop {
-        if let Ok(Some(outcome)) = tokio::time::timeout(WATCH_PATIENCE, watched(client, name, &version)).await {
+        if let Ok(Some(outcome)) = tokio::time::timeout(WATCH_TIMEOUT, watched(client, name, &version)).await {
             return outcome;
         }
         let current: Value = retry_while_unreachable(|| client.get(&path)).await?;
@@ -300,7 +309,7 @@ async fn decided(client: &Client, name: &str, created: &str) -> Result<String, B
 
 /// The outcome that a watch tells; `None` when the watch ends before.
 async fn watched(client: &Client, name: &str, version: &str) -> Option<Result<String, BootstrapError>> {
-    let seconds = WATCH_PATIENCE.as_secs();
+    let seconds = WATCH_TIMEOUT.as_secs();
     let target = format!("{COLLECTION}?fieldSelector=metadata.name%3D{name}&resourceVersion={version}&timeoutSeconds={seconds}");
     let mut events = match client.watch(&target).await {
         Ok(events) => events,
@@ -405,6 +414,17 @@ mod tests {
     fn renewal_leaves_a_third_of_the_life() {
         let start: Timestamp = "2026-01-01T00:00:00Z".parse().expect("a time");
         assert_eq!(renewal(start, start + SignedDuration::from_hours(30)), start + SignedDuration::from_hours(20));
+    }
+
+    #[test]
+    fn one_denial_costs_one_certificate_its_names() {
+        let denied = || Err(BootstrapError::Denied("the address 10.0.0.11 is a master's".to_owned()));
+        let late = || Err(BootstrapError::NotApproved("node-csr-1".to_owned()));
+        let mut names = true;
+        for (outcome, next) in [(late(), true), (denied(), false), (late(), false), (denied(), false), (Ok(()), true), (Ok(()), true)] {
+            names = asks_for_names(names, &outcome);
+            assert_eq!(names, next, "{outcome:?}");
+        }
     }
 
     #[test]

@@ -40,7 +40,9 @@ pub struct AgentConfig {
     pub cluster_cidr: Cidr,
     /// The block of Service addresses.
     pub service_cidr: Cidr,
-    /// Where other names are resolved; the node's `/etc/resolv.conf` when empty.
+    /// Names the node's name servers, as the kubelet's file of this name does. It is read again when it has changed.
+    pub resolv_conf: PathBuf,
+    /// Where other names are resolved; as `resolv_conf` says when empty.
     pub dns_upstreams: Vec<SocketAddr>,
     /// The share of the machine this node offers; all of it when unset.
     pub cpu_millis: Option<i64>,
@@ -81,6 +83,7 @@ impl AgentConfig {
             cluster_domain: "cluster.local".to_owned(),
             cluster_cidr: cidr("10.244.0.0/16"),
             service_cidr: cidr("10.96.0.0/16"),
+            resolv_conf: PathBuf::from("/etc/resolv.conf"),
             dns_upstreams: Vec::new(),
             cpu_millis: None,
             memory_bytes: None,

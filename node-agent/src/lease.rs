@@ -13,7 +13,7 @@ use crate::config::AgentConfig;
 /// Priority of the thread above that of pods and of the agent's other threads.
 const NICENESS: i32 = -10;
 /// How long one renewal may take: longer, and the next one is better.
-const RENEWAL_PATIENCE: Duration = Duration::from_secs(2);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A thread that renews the Lease. Dropping this ends it.
 pub struct LeaseThread {
@@ -27,7 +27,7 @@ impl LeaseThread {
     /// When the thread or its connection cannot be made.
     pub fn start(config: &AgentConfig, applied: watch::Receiver<Option<u64>>) -> std::io::Result<Self> {
         let mut own = config.client.config().clone();
-        own.timeout = RENEWAL_PATIENCE;
+        own.timeout = RENEWAL_TIMEOUT;
         // connections belong to the runtime that opened them
         let client = Client::new(own).map_err(std::io::Error::other)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

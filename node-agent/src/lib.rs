@@ -10,6 +10,7 @@
 pub mod bootstrap;
 pub mod clock;
 pub mod config;
+mod data_dir;
 pub mod feeders;
 pub mod kubelet;
 pub mod lease;

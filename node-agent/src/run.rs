@@ -10,6 +10,7 @@ use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, umask};
 use tokio::sync::watch;
 use trierarch_client::Reflector;
+use trierarch_network::resolv::ResolvFile;
 use trierarch_network::{DnsConfig, DnsServer, PodNetwork, PodNetworkConfig, ServiceRules, ServiceRulesConfig};
 use trierarch_runtime::{Runtime, RuntimeConfig, RuntimeEvent};
 
@@ -23,7 +24,7 @@ use crate::kubelet::prober::Task;
 use crate::kubelet::pull_token::PullToken;
 use crate::kubelet::{resource_watch, sweep, volumes};
 use crate::lease::LeaseThread;
-use crate::{feeders, node_status};
+use crate::{data_dir, feeders, node_status};
 
 /// Why the agent could not run. Errors of single pods never end it.
 #[derive(Debug, thiserror::Error)]
@@ -64,10 +65,7 @@ pub async fn run(config: AgentConfig, shutdown: impl Future<Output = ()>) -> Res
     let _ = rustls::crypto::ring::default_provider().install_default();
     // What pods see of the node's directories has the modes that Kubernetes names, whoever started the agent.
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
-    for dir in ["", "pods", "containers", "logs", "memory", "runtime", "network"] {
-        let path = config.data_dir.join(dir);
-        trierarch_runtime::private::create_dir(&path).map_err(|source| AgentError::Directory { path, source })?;
-    }
+    data_dir::prepare(&config.data_dir)?;
     let memory = config.data_dir.join("memory");
     if !volumes::is_mount_point(&memory).unwrap_or(false) {
         mount(Some("tmpfs"), &memory, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("mode=700"))
@@ -99,7 +97,6 @@ pub async fn run(config: AgentConfig, shutdown: impl Future<Output = ()>) -> Res
         .build()
         .map_err(|e| AgentError::Directory { path: config.data_dir.clone(), source: std::io::Error::other(e) })?;
     let machine = node_status::read_machine(&config.data_dir);
-    let resolver = trierarch_network::resolv::parse(&std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default());
     let (network_up, network) = watch::channel(None);
     let services = Reflector::start(config.client.clone(), "/api/v1/services");
     let slices = Reflector::start(config.client.clone(), "/apis/discovery.k8s.io/v1/endpointslices");
@@ -121,7 +118,7 @@ pub async fn run(config: AgentConfig, shutdown: impl Future<Output = ()>) -> Res
         http,
         watched: Watched::default(),
         turns: tokio::sync::Semaphore::new(turns()),
-        node_resolver: resolver,
+        node_resolver: Arc::new(ResolvFile::new(&config.resolv_conf)),
     });
 
     let mut tasks = vec![Task::spawn(crate::streaming::server::serve(
@@ -268,16 +265,11 @@ async fn service_rules(context: Arc<Context>, applications: watch::Sender<Option
     slices.ready().await;
     let build = || Arc::new(feeders::snapshot(&context.services.objects(), &slices.objects(), &config.node_name));
     let (names, snapshots) = watch::channel(build());
-    let upstreams = if config.dns_upstreams.is_empty() {
-        let parsed = context.node_resolver.nameservers.iter().filter_map(|ip| ip.parse().ok());
-        parsed.map(|ip: std::net::IpAddr| std::net::SocketAddr::new(ip, 53)).filter(|a| a.ip() != config.cluster_dns).collect()
-    } else {
-        config.dns_upstreams.clone()
-    };
     let dns_config = DnsConfig {
         domain: config.cluster_domain.clone(),
         listen: std::net::SocketAddr::new(config.cluster_dns.into(), 53),
-        upstreams,
+        upstreams: config.dns_upstreams.clone(),
+        resolv_conf: Some(Arc::clone(&context.node_resolver)),
         ..DnsConfig::default()
     };
     let mut dns = None;

@@ -9,26 +9,45 @@ use cgroups_rs::fs::cgroup::Cgroup;
 use cgroups_rs::fs::cpu::CpuController;
 use cgroups_rs::fs::hierarchies;
 use cgroups_rs::fs::memory::MemController;
+use nix::unistd::{AccessFlags, access};
+use trierarch_runtime::unified;
 
+/// Where hierarchies are mounted.
+const TOP: &str = "/sys/fs/cgroup";
+/// The parent of every cluster's, build's and container's cgroup.
+const COMMON: &str = "trierarch";
 /// The controllers of a node on cgroup v1. Naming them keeps cgroups-rs out of hierarchies that are not ours, such as systemd's.
 const V1: [&str; 8] = ["cpu", "cpuacct", "cpuset", "memory", "pids", "devices", "freezer", "blkio"];
-/// Those on cgroup v2 (`Spec:` cgroup-v2, "Controllers"); a kernel may lack some.
-const V2: [&str; 5] = ["cpu", "cpuset", "io", "memory", "pids"];
 /// CFS period in microseconds (`Spec:` kernel "CFS Bandwidth Control").
 const PERIOD_US: u64 = 100_000;
 
-/// The controllers that a node's cgroup uses. `v2` is the root's `cgroup.controllers` where there is only cgroup v2.
-fn controllers(v2: Option<&str>) -> Vec<String> {
-    match v2 {
-        None => V1.map(str::to_owned).to_vec(),
-        Some(offered) => offered.split_whitespace().filter(|name| V2.contains(name)).map(str::to_owned).collect(),
+/// Refuses a container that may make no cgroups. A machine without any does without limits.
+///
+/// # Errors
+/// With what to do about it.
+pub fn check() -> anyhow::Result<()> {
+    let top = Path::new(TOP);
+    let places = match hierarchies::is_cgroup2_unified_mode() {
+        true => vec![top.to_owned()],
+        false => V1.iter().map(|controller| top.join(controller)).filter(|path| path.is_dir()).collect(),
+    };
+    // root may write everywhere, unless it is mounted read-only
+    match places.iter().find(|place| access(*place, AccessFlags::W_OK).is_err()) {
+        Some(place) => anyhow::bail!(
+            "no control groups can be made in {}: this is a container without the rights that a cluster needs; start it with --privileged",
+            place.display()
+        ),
+        None => Ok(()),
     }
 }
 
-fn own_controllers() -> Vec<String> {
-    let v2 =
-        hierarchies::is_cgroup2_unified_mode().then(|| std::fs::read_to_string("/sys/fs/cgroup/cgroup.controllers").unwrap_or_default());
-    controllers(v2.as_deref())
+fn v1(path: &str) -> anyhow::Result<Cgroup> {
+    Cgroup::new_with_specified_controllers(Box::new(hierarchies::V1::new()), path, Some(V1.map(str::to_owned).to_vec()))
+        .with_context(|| format!("cannot make cgroup {path}"))
+}
+
+fn v2(path: &str) -> anyhow::Result<PathBuf> {
+    unified::make(Path::new(TOP), path).with_context(|| format!("cannot make cgroup {path}"))
 }
 
 /// Makes the cgroup of a node and limits it.
@@ -36,10 +55,20 @@ fn own_controllers() -> Vec<String> {
 /// # Errors
 /// When the kernel refuses a limit.
 pub fn create(path: &str, cpu_millis: u64, memory_bytes: u64) -> anyhow::Result<()> {
-    let cgroup = Cgroup::new_with_specified_controllers(hierarchies::auto(), path, Some(own_controllers()))
-        .with_context(|| format!("cannot make cgroup {path}"))?;
+    let quota = i64::try_from(cpu_millis * PERIOD_US / 1000).unwrap_or(i64::MAX);
+    if hierarchies::is_cgroup2_unified_mode() {
+        let directory = v2(path)?;
+        for (file, value) in [("cpu.max", format!("{quota} {PERIOD_US}")), ("memory.max", memory_bytes.to_string())] {
+            let file = directory.join(file);
+            // a kernel or a container may lack the controller
+            if file.exists() {
+                std::fs::write(&file, value).with_context(|| format!("cannot write {}", file.display()))?;
+            }
+        }
+        return Ok(());
+    }
+    let cgroup = v1(path)?;
     if let Some(cpu) = cgroup.controller_of::<CpuController>() {
-        let quota = i64::try_from(cpu_millis * PERIOD_US / 1000).unwrap_or(i64::MAX);
         cpu.set_cfs_quota_and_period(Some(quota), Some(PERIOD_US)).with_context(|| format!("cannot limit CPU of cgroup {path}"))?;
     }
     if let Some(memory) = cgroup.controller_of::<MemController>() {
@@ -56,9 +85,11 @@ pub fn create(path: &str, cpu_millis: u64, memory_bytes: u64) -> anyhow::Result<
 /// When the kernel refuses.
 pub fn enter(path: &str, pid: u32) -> anyhow::Result<()> {
     let leaf = format!("{path}/init");
-    let cgroup = Cgroup::new_with_specified_controllers(hierarchies::auto(), &leaf, Some(own_controllers()))
-        .with_context(|| format!("cannot make cgroup {leaf}"))?;
-    cgroup.add_task_by_tgid(CgroupPid::from(u64::from(pid))).with_context(|| format!("cannot enter cgroup {leaf}"))
+    let entered = match hierarchies::is_cgroup2_unified_mode() {
+        true => std::fs::write(v2(&leaf)?.join("cgroup.procs"), pid.to_string()).map_err(anyhow::Error::from),
+        false => v1(&leaf)?.add_task_by_tgid(CgroupPid::from(u64::from(pid))).map_err(anyhow::Error::from),
+    };
+    entered.with_context(|| format!("cannot enter cgroup {leaf}"))
 }
 
 /// The directories of a cgroup in every hierarchy that is mounted below `root`, deepest first.
@@ -83,7 +114,7 @@ fn directories(root: &Path, path: &str) -> Vec<PathBuf> {
 /// # Errors
 /// Naming the first directory that stays after `patience`.
 pub async fn remove(path: &str, patience: Duration) -> anyhow::Result<()> {
-    let root = Path::new("/sys/fs/cgroup");
+    let root = Path::new(TOP);
     let removed = async {
         // the kernel lets go of an ended process a moment after its parent has seen it
         let mut ticks = tokio::time::interval(Duration::from_millis(10));
@@ -105,21 +136,19 @@ pub async fn remove(path: &str, patience: Duration) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The directories of all clusters' common parent, for whoever leaves last.
-pub fn empty_parents() -> Vec<PathBuf> {
-    directories(Path::new("/sys/fs/cgroup"), "trierarch").into_iter().filter(|path| path.ends_with("trierarch")).collect()
+/// Removes the common parent when whoever leaves was the last one, and lets a container's own processes return to where they were.
+pub fn leave() {
+    for directory in directories(Path::new(TOP), COMMON).into_iter().filter(|path| path.ends_with(COMMON)) {
+        let _still_used = std::fs::remove_dir(directory);
+    }
+    if hierarchies::is_cgroup2_unified_mode() {
+        unified::take_back(Path::new(TOP));
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn only_controllers_that_are_there_are_asked_for() {
-        assert_eq!(controllers(None), V1);
-        assert_eq!(controllers(Some("cpuset cpu io memory hugetlb pids rdma misc\n")), ["cpuset", "cpu", "io", "memory", "pids"]);
-        assert_eq!(controllers(Some("memory")), ["memory"]);
-    }
 
     #[test]
     fn directories_come_deepest_first_from_every_hierarchy() {

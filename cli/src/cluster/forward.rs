@@ -1,10 +1,13 @@
 //! The one address that leads to the living masters: a TCP forwarder that knows them all and asks each whether it is ready.
 
+use std::io;
 use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::{RcvBuf, SndBuf};
 use tokio::io::{AsyncWriteExt as _, copy, sink};
@@ -17,11 +20,11 @@ use trierarch_client::{Client, Config, Request};
 /// How often a master is asked whether it is ready.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// How long it may take to accept a connection.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 /// Connections to a master are cut when it has not answered so often: a busy one may miss one question.
 const SILENT_LOOKS: u32 = 2;
 /// How long it may take to answer. A master that is stopped accepts connections, and never answers.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What the kernel keeps in either direction for a client that does not read; by default it is megabytes. There is no distance to bridge.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -93,6 +96,42 @@ impl Forwarder {
         tokio::spawn(stop.clone().run_until_cancelled_owned(accept(listener, backends)));
         Self { stop }
     }
+
+    /// As [`Forwarder::start`], with connections that leave from another network namespace, where no firewall of this machine is between.
+    ///
+    /// # Errors
+    /// No thread or runtime can be had, or the namespace cannot be entered.
+    pub fn start_inside(
+        netns: &Arc<OwnedFd>,
+        listener: std::net::TcpListener,
+        masters: &[SocketAddr],
+        tls: Arc<rustls::ClientConfig>,
+    ) -> io::Result<Self> {
+        listener.set_nonblocking(true)?;
+        let (stop, netns, masters) = (CancellationToken::new(), Arc::clone(netns), masters.to_vec());
+        let (stopped, (report, started)) = (stop.clone(), std::sync::mpsc::channel());
+        // a thread is in one namespace, with all that its runtime opens
+        std::thread::Builder::new().name("forwarder".to_owned()).spawn(move || {
+            let prepared = setns(&netns, CloneFlags::CLONE_NEWNET)
+                .map_err(io::Error::from)
+                .and_then(|()| tokio::runtime::Builder::new_current_thread().enable_all().build());
+            let runtime = match prepared {
+                Ok(runtime) => runtime,
+                Err(error) => return report.send(Err(error)).unwrap_or_default(),
+            };
+            runtime.block_on(async {
+                let listener = match TcpListener::from_std(listener) {
+                    Ok(listener) => listener,
+                    Err(error) => return report.send(Err(error)).unwrap_or_default(),
+                };
+                let _forwarder = Self::start(listener, &masters, tls);
+                report.send(Ok(())).unwrap_or_default();
+                stopped.cancelled().await;
+            });
+        })?;
+        started.recv().unwrap_or_else(|_ended| Err(io::Error::other("the thread of the forwarder ended")))?;
+        Ok(Self { stop })
+    }
 }
 
 async fn probe(backends: Arc<[Backend]>, index: usize, tls: Arc<rustls::ClientConfig>) {
@@ -102,7 +141,7 @@ async fn probe(backends: Arc<[Backend]>, index: usize, tls: Arc<rustls::ClientCo
         tls,
         token: None,
         user_agent: "trierarch-forwarder".to_owned(),
-        timeout: ANSWER_PATIENCE,
+        timeout: ANSWER_TIMEOUT,
     };
     let client = match Client::new(config) {
         Ok(client) => client,
@@ -145,7 +184,7 @@ async fn accept(listener: TcpListener, backends: Arc<[Backend]>) {
                 Err(error) => {
                     // out of descriptors and the like: others must close first
                     tracing::warn!(%error, "Could not accept a connection");
-                    tokio::time::sleep(PATIENCE / 10).await;
+                    tokio::time::sleep(TIMEOUT / 10).await;
                 }
             },
             Some(_) = connections.join_next() => {}
@@ -165,7 +204,7 @@ async fn forward(mut client: TcpStream, backends: Arc<[Backend]>, first: usize) 
     let ready: Vec<bool> = backends.iter().map(|backend| backend.ready.load(Ordering::Relaxed)).collect();
     for index in order(&ready, first) {
         let backend = &backends[index];
-        match tokio::time::timeout(PATIENCE, TcpStream::connect(backend.address)).await {
+        match tokio::time::timeout(TIMEOUT, TcpStream::connect(backend.address)).await {
             Ok(Ok(mut server)) => {
                 // small frames of exec and watch must not wait for each other
                 let prepared = client.set_nodelay(true).and_then(|()| server.set_nodelay(true));

@@ -2,11 +2,13 @@
 
 pub mod admin_config;
 pub mod aside;
+pub mod caller;
 pub mod cgroup;
 pub mod files;
 pub mod forward;
 pub mod host;
 pub mod lock;
+pub mod loopback_proxy;
 pub mod open_files;
 pub mod parts;
 pub mod process;

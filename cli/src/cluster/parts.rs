@@ -6,9 +6,39 @@ use std::process::{Command, Stdio};
 use anyhow::Context as _;
 use trierarch_controlplane::identity::pki;
 use trierarch_network::bridge::{Attachment, Bridge};
-use trierarch_network::{NetnsRef, netns};
+use trierarch_network::{Cidr, NetnsRef, netns, resolv};
 
-use super::topology::{API_PORT, Host, PEER_PORT, Topology};
+use super::topology::{API_PORT, Host, PEER_PORT, PREFIX_LENGTH, Topology};
+
+/// Which name servers a machine asks.
+pub const RESOLV_CONF: &str = "/etc/resolv.conf";
+/// The same for a node, in its directory.
+pub const OWN_RESOLV_CONF: &str = "etc/resolv.conf";
+
+/// Makes the network that joins the cluster's machines with each other and with this one. The bridge has a namespace of its own: whatever firewall
+/// this machine has, or gets, the masters reach each other.
+///
+/// # Errors
+/// What the kernel refuses.
+pub async fn bridge(topology: &Topology) -> anyhow::Result<Bridge> {
+    let address = Cidr::new(topology.gateway, PREFIX_LENGTH).context("the machines' network is no network")?;
+    let switch = topology.switch();
+    let bridge = Bridge::ensure_apart(&topology.bridge, address, &switch, topology.resolver());
+    bridge.await.context("cannot make the network of masters and nodes")
+}
+
+/// Writes down which name servers a node asks: this machine's own, through the bridge.
+///
+/// # Errors
+/// Of the disk.
+pub fn write_resolver(topology: &Topology, host: &Host) -> anyhow::Result<()> {
+    let machine = resolv::parse(&std::fs::read_to_string(RESOLV_CONF).unwrap_or_default());
+    let path = topology.node_dir(host).join(OWN_RESOLV_CONF);
+    let folder = path.parent().context("a file is in a folder")?;
+    std::fs::create_dir_all(folder)
+        .and_then(|()| std::fs::write(&path, resolv::render(&resolv::for_hosts(&machine, topology.resolver().into()))))
+        .with_context(|| format!("cannot write {}", path.display()))
+}
 
 /// Makes a host's network namespace and its link to the bridge.
 ///

@@ -11,7 +11,7 @@ use super::supervisor::{self, Order};
 use super::topology::Topology;
 
 /// How long the supervisor may take to end everything, beside what containers are given.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Ends a cluster, whatever state it is in; nothing happens to one that does not run.
 ///
@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 /// What could not be removed.
 pub async fn stop(topology: &Topology, order: &Order) -> anyhow::Result<()> {
     if let Some(process) = super::supervisor(topology) {
-        let patience = PATIENCE + order.grace().unwrap_or_default();
+        let patience = TIMEOUT + order.grace().unwrap_or_default();
         // an answer is welcome, the end is what counts: a supervisor of an earlier version knows fewer orders, and SIGTERM
         let _answer = tokio::time::timeout(patience, supervisor::ask(topology, order)).await;
         process.end(patience).await;

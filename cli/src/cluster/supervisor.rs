@@ -2,6 +2,8 @@
 //! address that leads to the masters. It ends them all when it is told to.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::TcpListener;
+use std::os::fd::OwnedFd;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::PathBuf;
 use std::process::Child;
@@ -13,22 +15,27 @@ use nix::sched::CloneFlags;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
-use tokio::net::{TcpListener, UnixListener, UnixStream};
+use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 use trierarch_network::bridge::Bridge;
-use trierarch_network::{Cidr, netns};
+use trierarch_network::dns::relay::Relay;
+use trierarch_network::{NetnsRef, firewall, netns};
 
 use super::aside::mounts_below;
 use super::cgroup;
 use super::forward::Forwarder;
 use super::host::{self, NODE_NAMESPACES};
+use super::loopback_proxy;
 use super::open_files::OpenFiles;
-use super::parts;
+use super::parts::{self, OWN_RESOLV_CONF, RESOLV_CONF};
 use super::process::{Remembered, pid_file};
-use super::topology::{API_PORT, Host, PREFIX_LENGTH, Topology};
+use super::topology::{API_PORT, Host, Topology};
 use crate::verbs::server::DAMAGED;
 
+/// Spec: RFC 1035
+const DNS_PORT: u16 = 53;
 /// A master that died is started again after this pause, and after twice as long each time that it ends soon.
 const RESTART_PAUSE: Duration = Duration::from_millis(300);
 /// The longest of these pauses: somebody who has repaired a master does not want to wait.
@@ -36,7 +43,7 @@ const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A master that ran for so long did not end because of how it was started.
 const STEADY: Duration = Duration::from_secs(2);
 /// How long parts may take to end by themselves.
-const STOP_PATIENCE: Duration = Duration::from_secs(5);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long containers may take to end after SIGTERM, unless whoever stops the cluster says otherwise.
 pub const GRACE: Duration = Duration::from_secs(10);
 
@@ -119,6 +126,10 @@ struct Supervisor {
     /// The masters that said when they ended last that their stores are damaged.
     damaged: BTreeSet<String>,
     events: mpsc::Sender<Event>,
+    /// What keeps this machine's firewall from holding up the nodes.
+    outside: JoinSet<()>,
+    /// Answers the nodes' questions about names that the cluster does not know.
+    names: Option<Relay>,
 }
 
 /// Why a cluster ends.
@@ -149,6 +160,8 @@ pub async fn run(topology: Topology, ready: impl FnOnce()) -> anyhow::Result<()>
         starts: BTreeMap::new(),
         damaged: BTreeSet::new(),
         events: events.clone(),
+        outside: JoinSet::new(),
+        names: None,
     };
     let started = supervisor.start().await;
     let outcome = match started {
@@ -161,6 +174,8 @@ pub async fn run(topology: Topology, ready: impl FnOnce()) -> anyhow::Result<()>
         Err(error) => Err(error),
     };
     supervisor.stop_all(outcome.as_ref().ok().and_then(|ending| ending.grace)).await;
+    supervisor.outside.shutdown().await;
+    drop(supervisor.names.take());
     let removed = remove(&topology).await;
     if let Some(answer) = outcome?.answer {
         let report = Report { error: removed.as_ref().err().map(|error| format!("{error:#}")), ..Report::default() };
@@ -176,10 +191,10 @@ impl Supervisor {
     async fn start(&mut self) -> anyhow::Result<Forwarder> {
         let topology = self.topology.clone();
         let listener = TcpListener::bind(("127.0.0.1", topology.port))
-            .await
             .with_context(|| format!("port {} on 127.0.0.1 is taken: choose another with --port", topology.port))?;
-        let address = Cidr::new(topology.gateway, PREFIX_LENGTH).context("the machines' network is no network")?;
-        let bridge = Bridge::ensure(&topology.bridge, address).await.context("cannot make the bridge")?;
+        let bridge = parts::bridge(&topology).await?;
+        let switch = NetnsRef::Path(topology.switch()).open()?;
+        self.open_to_the_world(&switch).await;
         for host in topology.masters.iter().chain(&topology.nodes) {
             parts::attach(&topology, &bridge, host).await?;
         }
@@ -187,13 +202,32 @@ impl Supervisor {
             self.start_master(host)?;
         }
         for host in &topology.nodes {
+            if let Err(error) = loopback_proxy::lend(topology.netns(host), &mut self.outside) {
+                tracing::warn!(node = host.name, error = format!("{error:#}"), "Images from elsewhere may not be pulled");
+            }
             self.start_node(host)?;
         }
         self.listen()?;
         let authority = std::fs::read_to_string(topology.data_dir.join("authority.pem")).context("cannot read the cluster's authority")?;
         let tls = trierarch_client::tls::config(&authority, None)?;
         let masters: Vec<_> = topology.masters.iter().map(|host| (host.address, API_PORT).into()).collect();
-        Ok(Forwarder::start(listener, &masters, Arc::new(tls)))
+        Forwarder::start_inside(&switch, listener, &masters, Arc::new(tls)).context("cannot lead clients to the masters")
+    }
+
+    /// Lets nodes reach what this machine reaches, by address and by name. A cluster works without, so that nothing here is in its way.
+    async fn open_to_the_world(&mut self, switch: &Arc<OwnedFd>) {
+        let link = self.topology.bridge.clone();
+        self.outside.spawn(async move {
+            let Err(error) = firewall::keep_open(&link).await;
+            tracing::warn!(error = format!("{:#}", anyhow::Error::from(error)), "What the nodes send to other machines may be lost");
+        });
+        let address = (self.topology.resolver(), DNS_PORT).into();
+        match Relay::start(Arc::clone(switch), address, RESOLV_CONF.into()).await {
+            Ok(relay) => self.names = Some(relay),
+            Err(error) => {
+                tracing::warn!(error = format!("{:#}", anyhow::Error::from(error)), "Pods resolve no names of this machine's resolver");
+            }
+        }
     }
 
     fn start_master(&mut self, host: &Host) -> anyhow::Result<()> {
@@ -211,6 +245,7 @@ impl Supervisor {
         cgroup::create(&path, topology.node_cpu_millis, topology.node_memory_bytes)?;
         let node_dir = topology.node_dir(host);
         std::fs::create_dir_all(&node_dir).with_context(|| format!("cannot make {}", node_dir.display()))?;
+        parts::write_resolver(topology, host)?;
         let mut command = parts::command(topology, &host.name, &self.program)?;
         command
             .arg("node-init")
@@ -227,6 +262,8 @@ impl Supervisor {
             .arg("--images-dir")
             .arg(topology.images_dir())
             .args(["--cgroup-parent", &path])
+            .arg("--resolv-conf")
+            .arg(node_dir.join(OWN_RESOLV_CONF))
             .args(["--cpu-millis", &topology.node_cpu_millis.to_string()])
             .args(["--memory-bytes", &topology.node_memory_bytes.to_string()])
             .arg("--token-file")
@@ -234,9 +271,13 @@ impl Supervisor {
         for server in topology.servers() {
             command.args(["--join", &server]);
         }
-        let child =
+        let mut child =
             host::spawn(&topology.netns(host), NODE_NAMESPACES, command).with_context(|| format!("cannot start node {}", host.name))?;
-        cgroup::enter(&path, child.id())?;
+        if let Err(error) = cgroup::enter(&path, child.id()) {
+            // nobody knows of it yet who could end it later
+            let _ended = child.kill().and_then(|()| child.wait());
+            return Err(error);
+        }
         self.files.give_back(&child);
         self.watch(&host.name.clone(), child)
     }
@@ -338,14 +379,14 @@ impl Supervisor {
         let process = self.running.get(name).copied().with_context(|| format!("node {name} does not run"))?;
         process.signal(Signal::SIGKILL);
         process.gone().await;
-        cgroup::remove(&self.topology.node_cgroup(&host), STOP_PATIENCE).await
+        cgroup::remove(&self.topology.node_cgroup(&host), STOP_TIMEOUT).await
     }
 
     /// Ends a master and sets its directory aside. It is started again as ever after its end, and joins the others as a new one.
     async fn empty_master(&mut self, name: &str) -> anyhow::Result<()> {
         let host = self.topology.masters.iter().find(|host| host.name == name).with_context(|| format!("no master {name:?}"))?;
         if let Some(process) = self.running.get(name) {
-            process.end(STOP_PATIENCE).await;
+            process.end(STOP_TIMEOUT).await;
         }
         let directory = self.topology.master_dir(host);
         let aside = directory.with_file_name(format!("{name}.replaced-{}", jiff::Timestamp::now().as_second()));
@@ -406,7 +447,7 @@ impl Supervisor {
     async fn stop_all(&mut self, grace: Option<Duration>) {
         let running = |hosts: &[Host]| hosts.iter().filter_map(|host| self.running.get(&host.name).copied()).collect::<Vec<_>>();
         let (masters, nodes) = (running(&self.topology.masters), running(&self.topology.nodes));
-        let masters = futures::future::join_all(masters.iter().map(|process| process.end(STOP_PATIENCE)));
+        let masters = futures::future::join_all(masters.iter().map(|process| process.end(STOP_TIMEOUT)));
         match grace {
             None => {
                 nodes.iter().for_each(|node| node.signal(Signal::SIGKILL));
@@ -414,7 +455,7 @@ impl Supervisor {
             }
             // at once: agents hold connections to masters, and masters that went on would give up the pods of nodes that end
             Some(grace) => {
-                let nodes = futures::future::join_all(nodes.iter().map(|process| process.end(grace + STOP_PATIENCE)));
+                let nodes = futures::future::join_all(nodes.iter().map(|process| process.end(grace + STOP_TIMEOUT)));
                 futures::future::join(masters, nodes).await;
             }
         }
@@ -460,14 +501,13 @@ pub async fn remove(topology: &Topology) -> anyhow::Result<()> {
         note(format!("link {}", host.link), Bridge::detach(&host.link).await.map_err(Into::into));
         note(format!("network namespace of {}", host.name), netns::delete_netns(&topology.netns(host)).map_err(Into::into));
     }
+    note("rules in the machine's firewall".to_owned(), firewall::close(&topology.bridge).await.map_err(Into::into));
     note(format!("bridge {}", topology.bridge), Bridge::remove(&topology.bridge).await.map_err(Into::into));
+    note("network namespace of the bridge".to_owned(), netns::delete_netns(&topology.switch()).map_err(Into::into));
     unmount_below(&topology.run_dir());
     let cgroup = format!("trierarch/{}", topology.name);
-    note(format!("cgroup {cgroup}"), cgroup::remove(&cgroup, STOP_PATIENCE).await);
-    // the parent serves every cluster of this machine: it goes with the last one
-    for directory in cgroup::empty_parents() {
-        let _still_used = std::fs::remove_dir(directory);
-    }
+    note(format!("cgroup {cgroup}"), cgroup::remove(&cgroup, STOP_TIMEOUT).await);
+    cgroup::leave();
     let _gone = std::fs::remove_dir_all(topology.run_dir());
     if problems.is_empty() { Ok(()) } else { bail!("could not remove everything: {}", problems.join("; ")) }
 }

@@ -56,9 +56,9 @@ pub struct Topology {
     pub name: String,
     /// Where everything is kept.
     pub data_dir: PathBuf,
-    /// The bridge that joins the machines.
+    /// The bridge that joins the machines, and this machine's link to it.
     pub bridge: String,
-    /// The bridge's own address: the machines' gateway.
+    /// This machine's address there: the machines' gateway.
     pub gateway: Ipv4Addr,
     /// Loopback port that leads to the masters.
     pub port: u16,
@@ -91,6 +91,20 @@ pub struct Host {
 
 /// Prefix length of the machines' network.
 pub const PREFIX_LENGTH: u8 = 24;
+/// What a new cluster's machines may have for a network, unless its user says otherwise: the first that is in nobody's way. None of them touches
+/// the addresses of pods and Services.
+pub const NETWORKS: [Ipv4Addr; 8] = [
+    Ipv4Addr::new(10, 131, 0, 0),
+    Ipv4Addr::new(10, 132, 0, 0),
+    Ipv4Addr::new(10, 133, 0, 0),
+    Ipv4Addr::new(10, 134, 0, 0),
+    Ipv4Addr::new(192, 168, 131, 0),
+    Ipv4Addr::new(192, 168, 132, 0),
+    Ipv4Addr::new(172, 30, 131, 0),
+    Ipv4Addr::new(172, 30, 132, 0),
+];
+/// The same for the port on loopback: k3s and kubeadm have the first.
+pub const PORTS: [u16; 4] = [6443, 7443, 8443, 9443];
 /// Port of each master's API.
 pub const API_PORT: u16 = 6443;
 /// Port of each master for its peers.
@@ -200,6 +214,17 @@ impl Topology {
     /// The file by which a host's network namespace is held.
     pub fn netns(&self, host: &Host) -> PathBuf {
         self.run_dir().join("netns").join(&host.name)
+    }
+
+    /// The file by which the network namespace of the bridge is held.
+    pub fn switch(&self) -> PathBuf {
+        self.run_dir().join("netns").join("switch")
+    }
+
+    /// The bridge's own address, where the machines ask for names that the cluster does not know.
+    pub fn resolver(&self) -> Ipv4Addr {
+        let [a, b, c, _] = self.gateway.octets();
+        Ipv4Addr::new(a, b, c, 2)
     }
 
     /// A node's cgroup below the hierarchies' roots.

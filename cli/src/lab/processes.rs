@@ -26,9 +26,9 @@ const TICK: Duration = Duration::from_millis(2);
 /// How often is looked whether the group has settled.
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 /// How long it may take to settle.
-const SETTLING_PATIENCE: Duration = Duration::from_secs(60);
+const SETTLING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a master that has just been started may take to answer.
-const GREETING_PATIENCE: Duration = Duration::from_secs(30);
+const GREETING_TIMEOUT: Duration = Duration::from_secs(30);
 /// How often a master that has just been started is asked.
 const GREETING_PAUSE: Duration = Duration::from_millis(10);
 
@@ -86,7 +86,7 @@ struct Failure {
 impl<'a> Lab<'a> {
     async fn build(experiment: &'a Experiment, place: &Place) -> anyhow::Result<Self> {
         let stage = Stage::build(place, experiment.members, experiment.snapshot_after_entries).await?;
-        let clients = stage.members().map(|id| Ok((id, stage.new_client(id, GREETING_PATIENCE)?))).collect::<anyhow::Result<Vec<_>>>()?;
+        let clients = stage.members().map(|id| Ok((id, stage.new_client(id, GREETING_TIMEOUT)?))).collect::<anyhow::Result<Vec<_>>>()?;
         let ears = Ears::open(clients);
         Ok(Self { experiment, stage, ears, standings: BTreeMap::new(), clock: Clock::start(), failures: mpsc::unbounded_channel() })
     }
@@ -99,7 +99,7 @@ impl<'a> Lab<'a> {
         for index in 0..self.experiment.repetitions {
             let settled = self.settle(&mut |lab: &mut Self| drop(lab.listen())).await.context("before the repetition")?;
             if !settled {
-                bail!("repetition {}: the masters did not settle in {} s", index + 1, SETTLING_PATIENCE.as_secs());
+                bail!("repetition {}: the masters did not settle in {} s", index + 1, SETTLING_TIMEOUT.as_secs());
             }
             let run = self.run(index).await?;
             tell(format!("repetition {} of {}: {}", index + 1, self.experiment.repetitions, summary(&run)));
@@ -254,7 +254,7 @@ impl<'a> Lab<'a> {
                 }
             }
         };
-        Ok(tokio::time::timeout(SETTLING_PATIENCE, agreeing).await.is_ok())
+        Ok(tokio::time::timeout(SETTLING_TIMEOUT, agreeing).await.is_ok())
     }
 
     /// What members have told says that one of them leads and all others follow.
@@ -268,7 +268,7 @@ impl<'a> Lab<'a> {
     /// way to it.
     async fn objects(&self, label: &str) -> anyhow::Result<BTreeSet<String>> {
         let path = format!("{OBJECTS}?labelSelector=lab%3D{label}");
-        let clients = self.stage.members().map(|id| self.stage.new_client(id, GREETING_PATIENCE));
+        let clients = self.stage.members().map(|id| self.stage.new_client(id, GREETING_TIMEOUT));
         let clients: Vec<Client> = clients.collect::<anyhow::Result<_>>()?;
         let asking = clients.iter().map(|client| Box::pin(client.get::<Value>(&path)));
         let (list, _) = futures::future::select_ok(asking).await.context("cannot list what was written")?;
@@ -304,7 +304,7 @@ async fn greet(client: Client, timers: TimersChange) -> anyhow::Result<()> {
             }
         }
     };
-    tokio::time::timeout(GREETING_PATIENCE, greeting).await.context("does not answer")
+    tokio::time::timeout(GREETING_TIMEOUT, greeting).await.context("does not answer")
 }
 
 fn summary(run: &Run) -> String {

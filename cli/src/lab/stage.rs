@@ -11,22 +11,20 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
 use trierarch_client::{Client, Request};
-use trierarch_network::Cidr;
-use trierarch_network::bridge::Bridge;
 use trierarch_raft::NodeId;
 use trierarch_raft::experiment::{Fault, TimersChange};
 
 use crate::cluster::process::{Remembered, pid_file};
-use crate::cluster::topology::{self, Host, Machine, PREFIX_LENGTH, Topology, Wish};
+use crate::cluster::topology::{self, Host, Machine, Topology, Wish};
 use crate::cluster::{files, parts};
 use crate::verbs::down::{Take, take_down};
 use crate::verbs::raft::reach::{Master, Reach};
 use crate::verbs::up;
 
 /// How long a master may take to answer a question about itself.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long all masters may take to become one group.
-const FOUNDING_PATIENCE: Duration = Duration::from_secs(60);
+const FOUNDING_TIMEOUT: Duration = Duration::from_secs(60);
 /// How often is looked whether they have.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
 
@@ -79,7 +77,7 @@ impl Stage {
         up::check::check(&topology)?;
         files::prepare(&topology)?;
         let reach = Reach::find(&topology.data_dir).await?;
-        let client = |master: &Master| reach.client(master, ANSWER_PATIENCE);
+        let client = |master: &Master| reach.client(master, ANSWER_TIMEOUT);
         let clients = reach.masters.iter().enumerate().map(|(index, master)| Ok((number(index), client(master)?)));
         let clients = clients.collect::<anyhow::Result<_>>()?;
         let program = std::env::current_exe().context("cannot find this program")?;
@@ -95,8 +93,7 @@ impl Stage {
 
     async fn found(&mut self) -> anyhow::Result<()> {
         let topology = self.topology.clone();
-        let address = Cidr::new(topology.gateway, PREFIX_LENGTH).context("the masters' network is no network")?;
-        let bridge = Bridge::ensure(&topology.bridge, address).await.context("cannot make the bridge")?;
+        let bridge = parts::bridge(&topology).await?;
         for (index, host) in topology.masters.iter().enumerate() {
             parts::attach(&topology, &bridge, host).await?;
             self.start(number(index))?;
@@ -120,9 +117,9 @@ impl Stage {
                 }
             }
         };
-        match tokio::time::timeout(FOUNDING_PATIENCE, waiting).await {
+        match tokio::time::timeout(FOUNDING_TIMEOUT, waiting).await {
             Ok(outcome) => outcome,
-            Err(_elapsed) => bail!("{count} masters are no group after {} s; see {}", FOUNDING_PATIENCE.as_secs(), logs.display()),
+            Err(_elapsed) => bail!("{count} masters are no group after {} s; see {}", FOUNDING_TIMEOUT.as_secs(), logs.display()),
         }
     }
 

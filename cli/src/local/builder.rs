@@ -33,10 +33,7 @@ fn runtime(dir: &Path) -> anyhow::Result<Runtime> {
 fn remove(runtime: &Runtime, dir: &Path) -> anyhow::Result<()> {
     runtime.purge().with_context(|| format!("cannot end the containers in {}", dir.display()))?;
     std::fs::remove_dir_all(dir).with_context(|| format!("cannot remove {}", dir.display()))?;
-    for parent in cgroup::empty_parents() {
-        // it is every cluster's and build's: whoever leaves last takes it along
-        let _still_used = std::fs::remove_dir(parent);
-    }
+    cgroup::leave();
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 //! ```text
 //! local/lock       held while sandboxes are made, taken over or removed
 //! local/runtime/   the runtime's books: what a container is, is in its labels
-//! local/data/ID/   writable layer, log, and the files below /etc that are made for it
+//! local/data/ID/   writable layer, log, the files below /etc that are made for it, and who answers its questions for names
 //! ```
 
 use std::collections::BTreeMap;
@@ -16,13 +16,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use trierarch_images::{Digest, Image, Pin, Store};
+use trierarch_network::dns::relay::Sockets;
 use trierarch_network::{HostPort, NetnsRef};
 use trierarch_runtime::spec::{LogRotation, Mount, NetworkMode, RootfsSpec};
 use trierarch_runtime::{ContainerState, ContainerStatus, Runtime, RuntimeConfig, SandboxSpec, SandboxState, users};
 
+use super::names::{self, Answering};
 use super::options::{self, ImageDefaults, Network, Wish};
 use super::{network, streams};
 use crate::cluster::cgroup;
+use crate::cluster::process::Remembered;
 
 /// Owner of the pins that keep images of containers.
 const PIN_OWNER: &str = "run";
@@ -58,6 +61,16 @@ pub struct Creation {
     pub ports: Vec<HostPort>,
     /// Removed as soon as it has ended.
     pub ephemeral: bool,
+    /// Goes on without this process.
+    pub background: bool,
+}
+
+/// A container that was made and does not run yet. To other commands it looks like one that was left half made, so they wait until it does.
+pub struct Created {
+    /// Its id.
+    pub id: String,
+    answering: Option<Answering>,
+    _lock: File,
 }
 
 /// A container as `ps` shows it.
@@ -144,11 +157,47 @@ impl Engine {
                         self.take_away(&sandbox.id)?;
                     }
                 }
-                Some(container) if container.state == ContainerState::Running => {}
+                Some(container) if container.state == ContainerState::Running => self.keep_answering(&sandbox.id, container),
                 _ => self.take_away(&sandbox.id)?,
             }
         }
         Ok(())
+    }
+
+    /// Who answers a container's questions for names.
+    fn keeper(&self, id: &str) -> PathBuf {
+        self.data(id).join("keeper")
+    }
+
+    /// Somebody may have killed the process that answered a container.
+    fn keep_answering(&self, id: &str, container: &ContainerStatus) {
+        if Remembered::load(&self.keeper(id)).is_none_or(|keeper| keeper.is_alive()) {
+            return;
+        }
+        let again = || -> anyhow::Result<()> {
+            let netns = self.runtime.netns(id)?.context("the sandbox has no network namespace")?;
+            let names = self.tasks.block_on(Sockets::in_container(Arc::new(netns)))?;
+            self.leave_keeper(id, Some(names), container.spec.labels.contains_key(label::EPHEMERAL))
+        };
+        if let Err(error) = again() {
+            tracing::warn!(container = id, error = format!("{error:#}"), "A container resolves no names any more");
+        }
+    }
+
+    /// Leaves a process behind for a container in the background, if there is something to do for it.
+    fn leave_keeper(&self, id: &str, names: Option<Sockets>, ephemeral: bool) -> anyhow::Result<()> {
+        if names.is_none() && !ephemeral {
+            return Ok(());
+        }
+        let data_dir = self.base.parent().context("the engine has a data directory")?;
+        let answers = names.is_some();
+        let keeper = names::leave_keeper(data_dir, id, names, ephemeral)?;
+        if answers { self.note_keeper(id, keeper) } else { Ok(()) }
+    }
+
+    fn note_keeper(&self, id: &str, process: u32) -> anyhow::Result<()> {
+        let keeper = Remembered::of(process).context("the process that answers the container has ended")?;
+        keeper.save(&self.keeper(id)).context("cannot note who answers the container")
     }
 
     /// All containers, the newest first.
@@ -169,12 +218,12 @@ impl Engine {
         all.iter().find(|listed| listed.status.id == id).cloned().with_context(|| format!("no such container: {text}"))
     }
 
-    /// Makes a container and gives its id; it does not run yet.
+    /// Makes a container; it does not run yet.
     ///
     /// # Errors
     /// What is wrong with the wish, or in the way; nothing is left then.
-    pub fn create(&self, creation: Creation, image: &Image) -> anyhow::Result<String> {
-        let _lock = lock(&self.base)?;
+    pub fn create(&self, creation: Creation, image: &Image) -> anyhow::Result<Created> {
+        let lock = lock(&self.base)?;
         let id = uuid::Uuid::new_v4().simple().to_string()[..12].to_owned();
         let name = creation.name.clone().unwrap_or_else(|| made_up_name(&creation.image_name, &id));
         if !options::name_fits(&name) {
@@ -185,7 +234,7 @@ impl Engine {
         }
         let made = self.make(&id, &name, creation, image);
         match made {
-            Ok(()) => Ok(id),
+            Ok(answering) => Ok(Created { id, answering, _lock: lock }),
             Err(error) => {
                 if let Err(left) = self.take_away(&id) {
                     tracing::warn!(container = id, error = format!("{left:#}"), "Could not remove what was made");
@@ -195,7 +244,7 @@ impl Engine {
         }
     }
 
-    fn make(&self, id: &str, name: &str, creation: Creation, image: &Image) -> anyhow::Result<()> {
+    fn make(&self, id: &str, name: &str, creation: Creation, image: &Image) -> anyhow::Result<Option<Answering>> {
         let data = self.data(id);
         std::fs::create_dir_all(&data).with_context(|| format!("cannot make {}", data.display()))?;
         self.store.pin(&Pin { owner: PIN_OWNER.to_owned(), id: id.to_owned(), manifest: image.manifest.clone() })?;
@@ -215,10 +264,12 @@ impl Engine {
             log_dir: data.clone(),
             ..SandboxSpec::default()
         })?;
-        let mut address = None;
+        let (mut address, mut names) = (None, None);
         if creation.network == Network::Private {
-            let netns = self.runtime.netns(id)?.context("the sandbox has no network namespace")?;
-            address = Some(self.tasks.block_on(network::join(id, NetnsRef::Fd(Arc::new(netns)), &creation.ports))?);
+            let netns = Arc::new(self.runtime.netns(id)?.context("the sandbox has no network namespace")?);
+            address = Some(self.tasks.block_on(network::join(id, NetnsRef::Fd(Arc::clone(&netns)), &creation.ports))?);
+            let sockets = self.tasks.block_on(Sockets::in_container(netns));
+            names = Some(sockets.context("cannot answer the container's questions for names")?);
         }
         spec.mounts.splice(0..0, etc_mounts(&data, &hostname, host, address)?);
         spec.id = id.to_owned();
@@ -235,15 +286,21 @@ impl Engine {
             spec.labels.insert(label::EPHEMERAL.to_owned(), String::new());
         }
         self.runtime.create_container(id, spec)?;
-        Ok(())
+        match names {
+            Some(names) if !creation.background => {
+                self.note_keeper(id, std::process::id())?;
+                Answering::start(names).map(Some)
+            }
+            names => self.leave_keeper(id, names, creation.ephemeral && creation.background).map(|()| None),
+        }
     }
 
-    /// Starts a container; its program runs on return.
+    /// Starts a container; its program runs on return, and in the foreground its questions for names are answered while the result lives.
     ///
     /// # Errors
     /// When the program cannot be started: worded as container runtimes do.
-    pub fn start(&self, id: &str) -> Result<(), trierarch_runtime::Error> {
-        self.runtime.start_container(id).map(drop)
+    pub fn start(&self, created: Created) -> Result<Option<Answering>, trierarch_runtime::Error> {
+        self.runtime.start_container(&created.id).map(|_pid| created.answering)
     }
 
     /// Joins a started container to this terminal until it ends, and gives its exit code.
@@ -342,9 +399,7 @@ impl Engine {
         trierarch_runtime::trees::remove(&data).with_context(|| format!("cannot remove {}", data.display()))?;
         if self.runtime.list_sandboxes().is_empty() {
             self.runtime.purge()?;
-            for parent in cgroup::empty_parents() {
-                let _still_used = std::fs::remove_dir(parent);
-            }
+            cgroup::leave();
         }
         Ok(())
     }
@@ -439,10 +494,10 @@ fn made_up_name(image: &str, id: &str) -> String {
 /// The files below /etc that say where a container is.
 fn etc_mounts(data: &Path, hostname: &str, host: bool, address: Option<Ipv4Addr>) -> anyhow::Result<Vec<Mount>> {
     if host {
-        let files = ["/etc/hosts", "/etc/resolv.conf"].into_iter().filter(|path| Path::new(path).exists());
+        let files = ["/etc/hosts", names::RESOLV_CONF].into_iter().filter(|path| Path::new(path).exists());
         return Ok(files.map(|path| Mount::bind_read_only(path, path)).collect());
     }
-    let machine = std::fs::read_to_string("/etc/resolv.conf").unwrap_or_default();
+    let machine = std::fs::read_to_string(names::RESOLV_CONF).unwrap_or_default();
     let files = [
         ("hosts", options::hosts(hostname, address)),
         ("resolv.conf", options::resolv_conf(&machine)),

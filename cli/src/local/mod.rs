@@ -3,6 +3,7 @@
 pub mod builder;
 pub mod engine;
 pub mod log;
+pub mod names;
 pub mod network;
 pub mod options;
 pub mod streams;

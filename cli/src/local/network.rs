@@ -9,23 +9,41 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 use trierarch_network::bridge::{Attachment, Bridge};
-use trierarch_network::{Cidr, HostPort, NetnsRef, Protocol};
+use trierarch_network::{Cidr, HostPort, NetnsRef, Protocol, firewall, surroundings};
 
 use super::options::show_port;
 
 /// The bridge.
 const BRIDGE: &str = "tri-run";
-/// Its address.
-const GATEWAY: Ipv4Addr = Ipv4Addr::new(10, 89, 0, 1);
-/// Of the segment.
+/// What its segment may be: the first that is in nobody's way. Podman and Docker have networks like these, too.
+const NETWORKS: [Ipv4Addr; 5] = [
+    Ipv4Addr::new(10, 89, 0, 0),
+    Ipv4Addr::new(10, 90, 0, 0),
+    Ipv4Addr::new(10, 91, 0, 0),
+    Ipv4Addr::new(172, 29, 0, 0),
+    Ipv4Addr::new(172, 28, 0, 0),
+];
 const PREFIX_LENGTH: u8 = 16;
 /// What does not outlive the machine's run.
 const STATE_DIR: &str = "/run/trierarch";
 
 /// Who has which address and ports.
-#[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Book {
+    /// The segment; the first of [`NETWORKS`] in a book of an earlier version.
+    #[serde(default = "first_network")]
+    network: Ipv4Addr,
     containers: BTreeMap<String, Entry>,
+}
+
+fn first_network() -> Ipv4Addr {
+    NETWORKS[0]
+}
+
+impl Default for Book {
+    fn default() -> Self {
+        Self { network: first_network(), containers: BTreeMap::new() }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,10 +53,15 @@ struct Entry {
 }
 
 impl Book {
+    /// The bridge's address, with the segment.
+    fn gateway(&self) -> anyhow::Result<Cidr> {
+        Cidr::new(Ipv4Addr::from(u32::from(self.network) + 1), PREFIX_LENGTH).context("the network of containers is no network")
+    }
+
     /// The lowest address that nobody has.
     fn free_address(&self) -> Option<Ipv4Addr> {
-        let first = u32::from(GATEWAY) + 1;
-        let last = (u32::from(GATEWAY) | ((1 << (32 - PREFIX_LENGTH)) - 1)) - 1;
+        let first = u32::from(self.network) + 2;
+        let last = (u32::from(self.network) | ((1 << (32 - PREFIX_LENGTH)) - 1)) - 1;
         (first..=last).map(Ipv4Addr::from).find(|address| !self.containers.values().any(|entry| entry.address == *address))
     }
 
@@ -114,14 +137,23 @@ pub async fn join(id: &str, netns: NetnsRef, ports: &[HostPort]) -> anyhow::Resu
             bail!("cannot publish {}: the port is taken on this machine", show_port(port));
         }
     }
+    if held.book.containers.is_empty() && !surroundings::has_link(BRIDGE).context("cannot look at this machine's links")? {
+        let destinations = surroundings::destinations().context("cannot look at this machine's routes")?;
+        let free = surroundings::free_network(&destinations, &NETWORKS, PREFIX_LENGTH);
+        held.book.network =
+            free.context("every network that containers could have is in use on this machine; --network host needs none")?;
+    }
     let address = held.book.free_address().context("the network of containers has no free address")?;
     held.book.containers.insert(id.to_owned(), Entry { address, ports: ports.to_vec() });
     // on record first: whoever finds the record after a crash removes what it stands for
     held.save()?;
     let made = async {
-        let gateway = Cidr::new(GATEWAY, PREFIX_LENGTH).context("the network of containers is no network")?;
-        let ports = held.book.published();
+        let (gateway, ports) = (held.book.gateway()?, held.book.published());
         let bridge = Bridge::ensure_published(BRIDGE, gateway, ports).await.context("cannot make the bridge of containers")?;
+        if let Err(error) = firewall::open(BRIDGE).await {
+            // a container may need nobody
+            eprintln!("Warning: containers may reach nothing outside this machine: {:#}", anyhow::Error::from(error));
+        }
         let attachment = Attachment { link: link(id), netns, interface: "eth0".to_owned(), ip: address };
         bridge.attach(attachment).await.context("cannot join the container to its network")
     };
@@ -144,12 +176,14 @@ pub async fn leave(id: &str) -> anyhow::Result<()> {
     }
     Bridge::detach(&link(id)).await.context("cannot remove a container's link")?;
     if held.book.containers.is_empty() {
+        firewall::close(BRIDGE).await.context("cannot remove the containers' rules from this machine's firewall")?;
         Bridge::remove(BRIDGE).await.context("cannot remove the bridge of containers")?;
         std::fs::remove_file(&held.path).with_context(|| format!("cannot remove {}", held.path.display()))?;
         return Ok(());
     }
-    let gateway = Cidr::new(GATEWAY, PREFIX_LENGTH).context("the network of containers is no network")?;
-    Bridge::ensure_published(BRIDGE, gateway, held.book.published()).await.context("cannot change the network of containers")?;
+    Bridge::ensure_published(BRIDGE, held.book.gateway()?, held.book.published())
+        .await
+        .context("cannot change the network of containers")?;
     held.save()
 }
 
@@ -163,7 +197,10 @@ mod tests {
             address: Ipv4Addr::new(10, 89, 0, last),
             ports: ports.iter().map(|port| published(port).expect("a port")).collect(),
         };
-        Book { containers: entries.iter().map(|(id, last, ports)| ((*id).to_owned(), entry(*last, ports))).collect() }
+        Book {
+            network: first_network(),
+            containers: entries.iter().map(|(id, last, ports)| ((*id).to_owned(), entry(*last, ports))).collect(),
+        }
     }
 
     #[test]

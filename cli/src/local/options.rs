@@ -4,7 +4,8 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use trierarch_network::{HostPort, Protocol};
+use trierarch_network::dns::relay::CONTAINER;
+use trierarch_network::{HostPort, Protocol, resolv};
 use trierarch_runtime::ContainerSpec;
 use trierarch_runtime::spec::{Capabilities, Mount, Resources, RootfsSpec, Seccomp, User};
 
@@ -246,13 +247,9 @@ pub fn hosts(hostname: &str, address: Option<Ipv4Addr>) -> String {
     format!("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n{own}")
 }
 
-/// `/etc/resolv.conf` of a container with an address of its own: name servers on this machine's loopback cannot be reached from there.
+/// `/etc/resolv.conf` of a container with a network of its own: it asks where [`super::names`] hears it, and searches as this machine does.
 pub fn resolv_conf(machine: &str) -> String {
-    let on_loopback = |line: &str| {
-        let mut words = line.split_whitespace();
-        words.next() == Some("nameserver") && words.next().is_some_and(|server| server.starts_with("127.") || server == "::1")
-    };
-    machine.lines().filter(|line| !on_loopback(line)).map(|line| format!("{line}\n")).collect()
+    resolv::render(&resolv::for_hosts(&resolv::parse(machine), CONTAINER.into()))
 }
 
 /// Whether a name may be given to a container.
@@ -371,8 +368,9 @@ mod tests {
     }
 
     #[test]
-    fn loopback_name_servers_are_left_out() {
-        assert_eq!(resolv_conf("search a\nnameserver 127.0.0.53\nnameserver 10.0.0.1\n"), "search a\nnameserver 10.0.0.1\n");
+    fn a_container_asks_this_machine_for_names() {
+        let machine = "search corp.example .\nnameserver 127.0.0.53\nnameserver 10.0.0.1\noptions edns0 trust-ad\n";
+        assert_eq!(resolv_conf(machine), "search corp.example\nnameserver 127.0.0.11\noptions edns0\n");
         assert!(hosts("web", Some(Ipv4Addr::new(10, 89, 0, 2))).ends_with("10.89.0.2\tweb\n"));
     }
 

@@ -37,6 +37,9 @@ pub struct Args {
     /// The cgroup below which pods run
     #[arg(long, default_value = "trierarch/node")]
     pub cgroup_parent: String,
+    /// Names the node's name servers
+    #[arg(long, default_value = "/etc/resolv.conf")]
+    pub resolv_conf: PathBuf,
     /// CPUs that the node offers, in thousandths [default: the machine's]
     #[arg(long)]
     pub cpu_millis: Option<u64>,
@@ -79,6 +82,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         pki_dir: args.data_dir.join("pki"),
         user_agent: concat!("trierarch-agent/", env!("CARGO_PKG_VERSION")).to_owned(),
     };
+    let images_dir = args.images_dir.unwrap_or_else(|| args.data_dir.join("images"));
+    crate::data_dir::ready_for_node(&args.data_dir, &images_dir)?;
     actix_rt::System::new().block_on(async move {
         let identity = Identity::obtain(join).await?;
         let mut config = AgentConfig::new(
@@ -92,9 +97,10 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         let mirror =
             |url: &String| Mirror { url: url.clone(), auth: Auth::Anonymous, ca_pem: Some(identity.authority_pem.clone().into_bytes()) };
         config.registries.mirrors = args.join.iter().map(mirror).collect();
-        config.images_dir = args.images_dir.unwrap_or_else(|| args.data_dir.join("images"));
+        config.images_dir = images_dir;
         config.data_dir = args.data_dir;
         config.cgroup_parent = args.cgroup_parent;
+        config.resolv_conf = args.resolv_conf;
         config.cpu_millis = args.cpu_millis.and_then(|millis| i64::try_from(millis).ok());
         config.memory_bytes = args.memory_bytes.and_then(|bytes| i64::try_from(bytes).ok());
         actix_rt::spawn(identity.clone().keep_client_certificate());

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 
 use crate::cluster::aside::OF_ONE_CLUSTER;
+use crate::cluster::caller::Caller;
 use crate::cluster::supervisor::{self, Order};
 use crate::cluster::topology::Topology;
 use crate::cluster::{lock, stop};
@@ -34,8 +35,10 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let _held = lock::hold(&data_dir)?;
     let Some(topology) = crate::cluster::load(&data_dir)? else {
         if args.images {
+            crate::data_dir::find_images(&data_dir.join("images"))?;
             remove_directory(&data_dir.join("images"))?;
         }
+        crate::data_dir::release(&data_dir)?;
         println!("No cluster is up in {}.", data_dir.display());
         return Ok(());
     };
@@ -43,6 +46,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         anyhow::bail!("trierarch down needs root: it ends processes and removes network namespaces. Try: sudo trierarch down");
     }
     runtime.block_on(take_down(&topology, Take { images: args.images, logs: true }))?;
+    if let Some(caller) = Caller::find() {
+        caller.take_back(&topology);
+    }
     println!("Cluster {:?} is down. {}", topology.name, removed(&topology, args.images));
     Ok(())
 }
@@ -77,6 +83,8 @@ pub struct Take {
 /// What could not be removed.
 pub async fn take_down(topology: &Topology, take: Take) -> anyhow::Result<()> {
     stop::stop(topology, &Order::Down).await?;
+    // nodes and images may lie on a file system of their own
+    crate::data_dir::prepare(&topology.data_dir)?;
     // steps of a build that was killed
     supervisor::unmount_below(&topology.data_dir.join("builds"));
     let more = [("images", take.images), ("log", take.logs)].into_iter().filter(|(_, wanted)| *wanted).map(|(name, _)| name);
@@ -91,7 +99,7 @@ pub async fn take_down(topology: &Topology, take: Take) -> anyhow::Result<()> {
             _ => {}
         }
     }
-    Ok(())
+    crate::data_dir::release(&topology.data_dir)
 }
 
 /// Removes a directory with everything in it. Of a disk that is mounted there, or below, the contents go and the mount stays.

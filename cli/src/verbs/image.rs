@@ -20,7 +20,7 @@ use crate::kubectl::whole_file;
 use crate::local::builder::Builder;
 
 /// How long a step of an interrupted build may take to end.
-const END_PATIENCE: Duration = Duration::from_secs(5);
+const END_TIMEOUT: Duration = Duration::from_secs(5);
 /// What a process says that a signal has ended.
 const INTERRUPTED: u8 = 130;
 
@@ -174,9 +174,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         Action::Rm { names } => remove(&store, &names),
         Action::Tag { name, new_name } => {
             let image = store.find(&name)?.with_context(|| format!("image {name:?} not found"))?;
-            let new_name = reference(&new_name)?;
-            store.tag(&image, &new_name)?;
-            claim(&store, [new_name])
+            Ok(store.tag(&image, &reference(&new_name)?)?)
         }
         Action::Import { archive } => import(&store, &archive),
         Action::Export { names, output, format } => {
@@ -208,7 +206,7 @@ fn build(runtime: tokio::runtime::Runtime, store: &Store, data_dir: &Path, args:
     let options = BuildOptions {
         context: args.context,
         file: args.file,
-        tags: tags.clone(),
+        tags,
         args: args.build_args.into_iter().collect(),
         labels: args.labels.into_iter().collect(),
         target: args.target,
@@ -225,16 +223,8 @@ fn build(runtime: tokio::runtime::Runtime, store: &Store, data_dir: &Path, args:
     });
     // ends what still runs; a step that loses its container ends by itself
     drop(builder);
-    runtime.shutdown_timeout(END_PATIENCE);
-    outcome?;
-    claim(store, tags)
-}
-
-/// Leaves word for the masters that serve this store, if there are any, of what was done to names in it.
-fn claim(store: &Store, names: impl IntoIterator<Item = Reference>) -> anyhow::Result<()> {
-    #[expect(clippy::disallowed_methods, reason = "the shell of a command: the later change counts")]
-    let now = std::time::SystemTime::now();
-    names.into_iter().try_for_each(|name| store.claim(&name, now)).context("cannot tell the cluster of the images")
+    runtime.shutdown_timeout(END_TIMEOUT);
+    outcome
 }
 
 /// The registries that are asked before the one in a name: the cluster's, if one is up here.
@@ -321,11 +311,6 @@ fn repository(name: &Reference) -> String {
 fn remove(store: &Store, names: &[String]) -> anyhow::Result<()> {
     for name in names {
         let removed = store.remove(name)?.with_context(|| format!("image {name:?} not found"))?;
-        let names: Vec<Reference> = removed.untagged.iter().filter_map(|name| Reference::parse(name).ok()).collect();
-        // an image without a name may be asked for by its digest no more
-        let gone = removed.deleted.iter().chain(&removed.in_use);
-        let digests = gone.flat_map(|digest| names.iter().map(|name| name.with_digest(digest.clone())));
-        claim(store, names.iter().cloned().chain(digests))?;
         for name in removed.untagged {
             println!("Untagged: {name}");
         }
@@ -349,7 +334,6 @@ fn import(store: &Store, archive: &Path) -> anyhow::Result<()> {
         trierarch_images::import(store, file, &options, &progress())
     }
     .with_context(|| format!("cannot import {}", archive.display()))?;
-    claim(store, imported.iter().flat_map(|image| image.names.clone()))?;
     match imported.len() {
         1 => println!("Imported 1 image."),
         count => println!("Imported {count} images."),

@@ -1,8 +1,11 @@
 //! `trierarch kubeconfig`: where the administrator's kubeconfig is.
 
-use std::path::PathBuf;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
+
+use crate::cluster::caller::own_kubeconfig;
 
 /// Arguments of `kubeconfig`.
 #[derive(clap::Args, Debug)]
@@ -12,12 +15,18 @@ pub struct Args {
     pub data_dir: PathBuf,
 }
 
-/// Prints the path.
+/// Prints the path; to somebody who started the cluster with `sudo`, that of his own copy.
 ///
 /// # Errors
 /// When no cluster is up.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let data_dir = std::path::absolute(&args.data_dir)?;
+    // who is not root may not look there
+    if !nix::unistd::geteuid().is_root() && std::fs::read_dir(&data_dir).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
+        let home = std::env::var_os("HOME").context("set HOME, or try: sudo trierarch kubeconfig")?;
+        println!("{}", own_kubeconfig(Path::new(&home))?.display());
+        return Ok(());
+    }
     match crate::cluster::load(&data_dir)? {
         Some(topology) => println!("{}", topology.kubeconfig().display()),
         None => bail!("no cluster is up in {}: start one with trierarch up", data_dir.display()),

@@ -4,8 +4,10 @@
 
 mod termination;
 
+use std::fs::File;
 use std::os::fd::AsFd as _;
-use std::path::PathBuf;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
 use std::time::Duration;
 
@@ -16,6 +18,8 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::signalfd::{SfdFlags, SignalFd};
 use nix::sys::wait::{WaitPidFlag, WaitStatus, waitpid};
 use nix::unistd::{Pid, sethostname};
+
+use crate::cluster::parts::{OWN_RESOLV_CONF, RESOLV_CONF};
 
 /// The agent is started again at once, but no more often than this.
 const RESTART_PAUSE: Duration = Duration::from_millis(500);
@@ -47,9 +51,15 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     signals.thread_block().context("cannot block signals")?;
     let descriptor = SignalFd::with_flags(&signals, SfdFlags::SFD_CLOEXEC | SfdFlags::SFD_NONBLOCK).context("cannot receive signals")?;
     let mut agent = Some(start(args)?);
+    // Spec: proc(5): urgent data stands for a change of the mounts
+    let mounts = File::open("/proc/self/mounts").context("cannot watch the node's mounts")?;
     loop {
         let timeout = if agent.is_some() { PollTimeout::NONE } else { PollTimeout::try_from(RESTART_PAUSE).unwrap_or(PollTimeout::NONE) };
-        let ready = poll(&mut [PollFd::new(descriptor.as_fd(), PollFlags::POLLIN)], timeout).unwrap_or(0);
+        let mut watched = [PollFd::new(descriptor.as_fd(), PollFlags::POLLIN), PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)];
+        let ready = poll(&mut watched, timeout).unwrap_or(0);
+        if watched[1].any() == Some(true) {
+            keep_resolver(args);
+        }
         if ready == 0 && agent.is_none() {
             agent = start(args).map_err(|error| tracing::error!(error = format!("{error:#}"), "Could not start the agent")).ok();
         }
@@ -75,7 +85,22 @@ fn prepare(args: &Args) -> anyhow::Result<()> {
     mount(Some("proc"), "/proc", Some("proc"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV | MsFlags::MS_NOEXEC, none)
         .context("cannot mount /proc")?;
     sethostname(&args.hostname).context("cannot set the host name")?;
+    keep_resolver(args);
     Ok(())
+}
+
+/// Puts the node's own name servers in the place of the machine's. When the machine replaces its file, the kernel takes away what was mounted on it.
+fn keep_resolver(args: &Args) {
+    let own = args.node_dir.join(OWN_RESOLV_CONF);
+    let identity = |path: &Path| std::fs::metadata(path).ok().map(|file| (file.dev(), file.ino()));
+    let machine = Path::new(RESOLV_CONF);
+    if !own.exists() || identity(&own) == identity(machine) {
+        return;
+    }
+    if let Err(error) = mount(Some(&own), machine, None::<&str>, MsFlags::MS_BIND, None::<&str>) {
+        // a machine without that file resolves no names, either
+        tracing::warn!(%error, "Could not give the node its own {RESOLV_CONF}");
+    }
 }
 
 fn start(args: &Args) -> anyhow::Result<Child> {

@@ -1,14 +1,14 @@
 //! `trierarch run`: a single container, without a cluster.
 
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
 
 use anyhow::Context as _;
 use trierarch_images::{Image, Reference, RegistryOptions};
 use trierarch_network::HostPort;
 
 use super::Exit;
-use crate::local::engine::{Creation, Engine};
+use crate::local::engine::{Created, Creation, Engine};
+use crate::local::names::Answering;
 use crate::local::options::{self, Network, Volume, Wish};
 use crate::local::streams;
 use crate::quantity;
@@ -105,10 +105,11 @@ pub struct Args {
 pub fn run(args: Args) -> anyhow::Result<()> {
     let (detach, ephemeral, tty) = (args.detach, args.rm, args.tty);
     let data_dir = std::path::absolute(&args.data_dir)?;
-    let begun = || -> anyhow::Result<(Engine, String)> {
+    let begun = || -> anyhow::Result<(Engine, Created)> {
         if !detach {
             streams::check_terminal(tty, args.interactive)?;
         }
+        crate::data_dir::ready(&data_dir)?;
         let engine = Engine::open(&data_dir)?;
         let here = std::env::current_dir().context("cannot find the working directory")?;
         let volumes = args.volume.iter().map(|volume| options::existing(volume.clone(), &here));
@@ -138,25 +139,28 @@ pub fn run(args: Args) -> anyhow::Result<()> {
             network: args.network,
             ports: args.publish.clone(),
             ephemeral,
+            background: detach,
         };
-        let id = engine.create(creation, &image)?;
-        Ok((engine, id))
+        let created = engine.create(creation, &image)?;
+        Ok((engine, created))
     };
-    let (engine, id) = begun().map_err(|error| Exit::saying(NOT_RUN, &error))?;
-    if let Err(error) = engine.start(&id) {
-        // a program that never ran leaves nothing worth looking at
-        engine.remove(&id)?;
-        let code = error.start_error().map_or(i32::from(NOT_RUN), trierarch_runtime::StartError::exit_code);
-        return Err(Exit::saying(u8::try_from(code).unwrap_or(NOT_RUN), &error.into()));
-    }
+    let (engine, created) = begun().map_err(|error| Exit::saying(NOT_RUN, &error))?;
+    let id = created.id.clone();
+    let answering = match engine.start(created) {
+        Ok(answering) => answering,
+        Err(error) => {
+            // a program that never ran leaves nothing worth looking at
+            engine.remove(&id)?;
+            let code = error.start_error().map_or(i32::from(NOT_RUN), trierarch_runtime::StartError::exit_code);
+            return Err(Exit::saying(u8::try_from(code).unwrap_or(NOT_RUN), &error.into()));
+        }
+    };
     if detach {
         println!("{id}");
-        if ephemeral {
-            keep(&data_dir, &id)?;
-        }
         return Ok(());
     }
     let code = engine.accompany(&id);
+    drop(answering);
     if ephemeral {
         engine.remove(&id)?;
     }
@@ -180,34 +184,38 @@ fn image(engine: &Engine, data_dir: &Path, name: &str) -> anyhow::Result<Image> 
     pulled.with_context(|| format!("image {name:?} is not here and cannot be pulled; build it, or import it from an archive"))
 }
 
-/// Leaves a process behind that removes the container when it has ended.
-fn keep(data_dir: &Path, id: &str) -> anyhow::Result<()> {
-    let mut command = Command::new(std::env::current_exe()?);
-    command.arg("run-keeper").arg("--data-dir").arg(data_dir).arg(id);
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().context("cannot watch the container")?;
-    Ok(())
-}
-
 /// Arguments of `run-keeper`.
 #[derive(clap::Args, Debug)]
 pub struct KeeperArgs {
     /// Where containers are kept.
     #[arg(long)]
     pub data_dir: PathBuf,
+    /// Standard input and output are the sockets by which the container asks for names.
+    #[arg(long)]
+    pub names: bool,
+    /// Remove the container when it has ended.
+    #[arg(long)]
+    pub rm: bool,
     /// The container.
     pub id: String,
 }
 
-/// Removes a container when it has ended.
+/// Stays with a container in the background until it has ended.
 ///
 /// # Errors
 /// When something stays.
 pub fn run_keeper(args: &KeeperArgs) -> anyhow::Result<()> {
     // the terminal from which `run` was called may close
     let _leader_already = nix::unistd::setsid();
+    let answering = match args.names.then(Answering::inherited).transpose() {
+        // there is nothing else to stay for, and the next command leaves another keeper
+        Err(error) if !args.rm => return Err(error),
+        answering => answering,
+    };
     let engine = Engine::open(&args.data_dir)?;
     while let Ok(false) = engine.ended_within(&args.id, std::time::Duration::from_secs(3600)) {}
-    engine.remove(&args.id)
+    drop(answering);
+    if args.rm { engine.remove(&args.id) } else { Ok(()) }
 }
 
 /// Arguments of `exec`.

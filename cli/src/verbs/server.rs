@@ -105,9 +105,11 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         (false, false, None) => bail!("joining needs the cluster's server token: give --token-file"),
         (false, true, _) => Start::Resume,
     };
+    let images_dir = args.images_dir.unwrap_or_else(|| args.data_dir.join("images"));
+    crate::data_dir::find_images(&images_dir)?;
     let outcome = master::run(MasterConfig {
         name,
-        images_dir: args.images_dir.unwrap_or_else(|| args.data_dir.join("images")),
+        images_dir,
         data_dir: args.data_dir,
         listen: args.listen,
         peer_listen: args.peer_listen,

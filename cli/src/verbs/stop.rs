@@ -23,6 +23,7 @@ pub fn run(data_dir: &Path, grace_seconds: u64) -> anyhow::Result<()> {
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(stop::stop(&topology, &Order::Stop(grace_seconds)))?;
+    crate::data_dir::release(&data_dir)?;
     println!("Cluster {:?} is stopped. Everything it has stays in {}: trierarch up goes on with it.", topology.name, data_dir.display());
     Ok(())
 }

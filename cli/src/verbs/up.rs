@@ -1,6 +1,7 @@
 //! `trierarch up`: starts a cluster on this machine, or goes on with the one that is there.
 
 pub mod check;
+mod needs;
 mod ready;
 
 use std::net::Ipv4Addr;
@@ -10,6 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, bail};
 
 use super::down::Take;
+use crate::cluster::caller::Caller;
 use crate::cluster::files::{self, SecretsLost};
 use crate::cluster::lock::Held;
 use crate::cluster::process::{Remembered, pid_file};
@@ -44,10 +46,10 @@ pub struct Args {
     /// How many nodes [default: 2]
     #[arg(long)]
     pub nodes: Option<u8>,
-    /// Network of masters and nodes, a /24 [default: 10.131.0.0]
+    /// Network of masters and nodes, a /24 [default: 10.131.0.0, or another one that is free]
     #[arg(long)]
     pub network: Option<Ipv4Addr>,
-    /// Port on 127.0.0.1 that leads to the masters [default: 6443]
+    /// Port on 127.0.0.1 that leads to the masters [default: 6443, or another one that is free]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
     pub port: Option<u16>,
     /// CPUs of each node, such as 2 or 500m [default: an equal share of the machine]
@@ -103,7 +105,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             outcome => outcome,
         }?;
         drop(held);
-        tell(&topology, began.at);
+        crate::data_dir::let_go(&data_dir);
+        tell(&topology, &kubeconfig(&topology), began.at);
         if args.foreground { stay(&topology).await } else { Ok(()) }
     })
 }
@@ -126,7 +129,9 @@ fn machine() -> anyhow::Result<Machine> {
 
 /// Sets aside what nobody can use.
 fn begin_anew(data_dir: &Path, error: &anyhow::Error) -> anyhow::Result<()> {
-    let aside = aside::set_aside(data_dir, jiff::Timestamp::now()).with_context(|| format!("{error:#}"))?;
+    let now = jiff::Timestamp::now();
+    crate::data_dir::set_nodes_aside(data_dir, now)?;
+    let aside = aside::set_aside(data_dir, now).with_context(|| format!("{error:#}"))?;
     eprintln!("The cluster in {} cannot go on: {error:#}", data_dir.display());
     eprintln!("What it had is kept in {}. A new, empty cluster begins; trierarch raft restore brings a backup back.", aside.display());
     Ok(())
@@ -146,7 +151,7 @@ impl Start {
         let known = what_is_there(data_dir).await?;
         let topology = match &known {
             Some(known) => self.asked.resume(known, self.machine)?,
-            None => self.asked.new_cluster(data_dir, self.machine)?,
+            None => check::settle(&self.asked)?.new_cluster(data_dir, self.machine)?,
         };
         if let Some(known) = &known {
             eprintln!("Going on with cluster {:?} in {} ...", known.name, data_dir.display());
@@ -155,8 +160,8 @@ impl Start {
             stop::stop(known, &Order::Down).await?;
         }
         check::check(&topology)?;
+        crate::data_dir::ready(data_dir)?;
         if held.is_none() {
-            crate::data_dir::prepare(data_dir)?;
             *held = lock::hold(data_dir)?;
             if crate::cluster::load(data_dir)?.is_some() {
                 bail!("another trierarch up has just begun a cluster in {}", data_dir.display());
@@ -170,12 +175,16 @@ impl Start {
             () = super::interrupted() => Err(super::Exit { code: 130, text: "interrupted".to_owned() }.into()),
         };
         let Err(error) = outcome else { return Ok(topology) };
-        if is_new {
+        let ended = if is_new {
             eprintln!("Taking down what was started ...");
-            super::down::take_down(&topology, Take { images: false, logs: false }).await?;
+            super::down::take_down(&topology, Take { images: false, logs: false }).await
         } else {
             eprintln!("Stopping what was started; everything stays in {} ...", data_dir.display());
-            stop::stop(&topology, &Order::Stop(GRACE.as_secs())).await?;
+            stop::stop(&topology, &Order::Stop(GRACE.as_secs())).await
+        };
+        // why it did not start matters more, and is often why this fails as well
+        if let Err(left) = ended {
+            eprintln!("{left:#}");
         }
         Err(error)
     }
@@ -270,7 +279,17 @@ async fn stay(topology: &Topology) -> anyhow::Result<()> {
     }
 }
 
-fn tell(topology: &Topology, started: Instant) {
+/// Where whoever started the cluster finds the administrator's kubeconfig.
+fn kubeconfig(topology: &Topology) -> PathBuf {
+    let given = Caller::find().map(|caller| caller.give(topology));
+    let own = given.transpose().unwrap_or_else(|error| {
+        eprintln!("Only root can use this cluster: {error:#}");
+        None
+    });
+    own.unwrap_or_else(|| topology.kubeconfig())
+}
+
+fn tell(topology: &Topology, kubeconfig: &Path, started: Instant) {
     let masters: Vec<String> = topology.masters.iter().map(|host| format!("{} {}", host.name, host.address)).collect();
     let nodes: Vec<String> = topology.nodes.iter().map(|host| format!("{} {}", host.name, host.address)).collect();
     println!(
@@ -297,7 +316,7 @@ Next:
         quantity::show_cpu(topology.node_cpu_millis),
         topology.node_memory_bytes >> 20,
         topology.port,
-        topology.kubeconfig().display(),
+        kubeconfig.display(),
         topology.data_dir.join("log").display(),
         // the script that builds the program says how it was called itself
         program = std::env::var("TRIERARCH_CALLED_AS").as_deref().unwrap_or("trierarch"),

@@ -96,7 +96,7 @@ impl ClusterNames {
     /// Tells the other masters first what was done to a name in this one's store.
     async fn take_up(&self, name: &Reference) {
         let wanted = name.clone();
-        if let Ok(Some(claim)) = self.own.on_disk(move |images| Ok(images.claim_of(&wanted))).await
+        if let Ok(Some(claim)) = self.own.on_disk(move |images| images.claim_of(&wanted)).await
             && let Err(error) = self.own.tell(std::slice::from_ref(&claim)).await
         {
             tracing::debug!(image = %name, error = format!("{error:#}"), "The other masters cannot be told of an image that was named here");

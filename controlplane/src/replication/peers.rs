@@ -16,7 +16,7 @@ pub(super) const FETCH_PATH: &str = "/trierarch/v1/images/fetch";
 /// The account by whose tokens masters pull from each other.
 pub const ACCOUNT: &str = "image-replicator";
 /// How long a master may take to fetch an image.
-const FETCH_PATIENCE: Duration = Duration::from_secs(600);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// An order to fetch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -62,7 +62,7 @@ impl OverTls {
 #[async_trait]
 impl Peers for OverTls {
     async fn order(&self, address: &str, order: &Fetch) -> anyhow::Result<()> {
-        let client = self.client(&[address.to_owned()], FETCH_PATIENCE)?;
+        let client = self.client(&[address.to_owned()], FETCH_TIMEOUT)?;
         let request = Request::json(http::Method::POST, FETCH_PATH, &serde_json::to_value(order)?);
         client.request(request).await.with_context(|| format!("master {address}"))?;
         Ok(())

@@ -18,7 +18,7 @@ use trierarch_raft::experiment::{Fault, FaultKind};
 use super::*;
 
 /// Generous: what is awaited happens in milliseconds on an idle machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[test]
 fn the_other_voters_hold_second_copies() {
@@ -125,7 +125,7 @@ impl World {
                 api_address: world.addresses[number].clone(),
                 role: MemberRole::Voter,
             };
-            world.masters[&0].raft.add_member(member, PATIENCE).await.expect("added");
+            world.masters[&0].raft.add_member(member, TIMEOUT).await.expect("added");
         }
         world.until("all vote", |master| others(&master.raft.status().members, 0).len() == 3).await;
         world.masters.values_mut().for_each(Master::keep);
@@ -201,7 +201,7 @@ impl World {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, looking).await.unwrap_or_else(|_late| panic!("not in time: {what}"));
+        tokio::time::timeout(TIMEOUT, looking).await.unwrap_or_else(|_late| panic!("not in time: {what}"));
     }
 
     /// Waits until every master's own store says this of a name.

@@ -20,7 +20,7 @@ use trierarch_integration::wait::now;
 pub(crate) type Connection = TlsStream<TcpStream>;
 
 /// Whoever has no answer by then has none.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What the kernel takes for a caller that does not read. It has one limit for all connections of the machine, and here both ends count.
 const RECEIVED_BYTES_MAX: u32 = 16 * 1024;
@@ -88,7 +88,7 @@ impl Caller {
             tcp.set_nodelay(true)?;
             TlsConnector::from(Arc::clone(config)).connect(ServerName::IpAddress(self.address.ip().into()), tcp).await
         };
-        Ok(tokio::time::timeout(PATIENCE, connect).await.context("no connection in time")??)
+        Ok(tokio::time::timeout(TIMEOUT, connect).await.context("no connection in time")??)
     }
 
     /// The head of a request.
@@ -111,7 +111,7 @@ impl Caller {
             let _ = connection.write_all(body).await;
             anyhow::Ok(code(&mut connection).await)
         };
-        let code = tokio::time::timeout(PATIENCE, exchange).await.unwrap_or(Ok(0))?;
+        let code = tokio::time::timeout(TIMEOUT, exchange).await.unwrap_or(Ok(0))?;
         Ok((code, Instant::duration_since(&now(), begin)))
     }
 }

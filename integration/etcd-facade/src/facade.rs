@@ -11,7 +11,7 @@ use crate::messages::ResponseHeader;
 use crate::versions::signed;
 
 /// How long a request may take.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const TIMEOUT: Duration = Duration::from_secs(10);
 /// All groups of these tests have the same id.
 const CLUSTER_ID: u64 = 0x7472_6965_7261_7263;
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use trierarch_raft::{Committed, Guard, Op, Revision, StoreError, Txn, TxnId};
 
 use crate::clock;
-use crate::facade::{Facade, PATIENCE, cause};
+use crate::facade::{Facade, TIMEOUT, cause};
 use crate::keys::{self, Span};
 use crate::messages::kv::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest, PutResponse, RangeRequest,
@@ -24,7 +24,7 @@ impl Facade {
         if request.key.is_empty() && request.range_end.is_empty() {
             return Err(Problem::EmptyKey);
         }
-        let view = if request.serializable { self.store.view() } else { self.store.linearizable_view(PATIENCE).await? };
+        let view = if request.serializable { self.store.view() } else { self.store.linearizable_view(TIMEOUT).await? };
         let span = Span::new(&request.key, &request.range_end);
         let asked = unsigned(request.revision);
         let found = if request.revision <= 0 || asked == view.revision() {
@@ -90,7 +90,7 @@ impl Facade {
     /// Decides on this member's own snapshot and lets the guards tell whether that was too old; what changes nothing, or cannot be done, is
     /// decided on a linearizable snapshot.
     async fn transact(&self, verb: &str, request: &TxnRequest) -> Result<TxnResponse, Problem> {
-        let deadline = clock::now() + PATIENCE;
+        let deadline = clock::now() + TIMEOUT;
         let (mut view, mut linearizable) = (self.store.view(), false);
         loop {
             let expected = view.revision() + 1;
@@ -99,12 +99,12 @@ impl Facade {
                 Ok(_) if linearizable => return Ok(execute(&view, request, self.header(view.revision()))?.response),
                 Err(problem) if linearizable => return Err(problem),
                 Ok(_) | Err(_) => {
-                    (view, linearizable) = (self.store.linearizable_view(PATIENCE).await?, true);
+                    (view, linearizable) = (self.store.linearizable_view(TIMEOUT).await?, true);
                     continue;
                 }
             };
             let txn = Txn { id: TxnId::random(), guards: execution.guards, ops: execution.ops, cause: cause(verb) };
-            match self.store.txn(txn, PATIENCE).await? {
+            match self.store.txn(txn, TIMEOUT).await? {
                 Committed::At(revision) if revision == expected => return Ok(execution.response),
                 Committed::At(revision) => return Ok(execute(&view, request, self.header(revision))?.response),
                 Committed::Refused(_) if clock::now() >= deadline => return Err(Problem::Store(StoreError::OutcomeUnknown)),
@@ -122,7 +122,7 @@ impl Facade {
     pub async fn compact(&self, request: CompactionRequest) -> Result<CompactionResponse, Problem> {
         let asked = unsigned(request.revision);
         loop {
-            let view = self.store.linearizable_view(PATIENCE).await?;
+            let view = self.store.linearizable_view(TIMEOUT).await?;
             if asked <= self.compacted() {
                 return Err(Problem::Compacted);
             }
@@ -137,7 +137,7 @@ impl Facade {
             let value = Bytes::copy_from_slice(&asked.to_be_bytes());
             let op = Op::Put { key, value, split: 0, terms: Vec::new() };
             let txn = Txn { id: TxnId::random(), guards: vec![guard], ops: vec![op], cause: cause("compact") };
-            if let Committed::At(revision) = self.store.txn(txn, PATIENCE).await? {
+            if let Committed::At(revision) = self.store.txn(txn, TIMEOUT).await? {
                 return Ok(CompactionResponse { header: Some(self.header(revision)) });
             }
         }

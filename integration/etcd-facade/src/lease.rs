@@ -9,7 +9,7 @@ use bytes::Bytes;
 use trierarch_raft::{Committed, Durability, EventKind, Guard, Op, Term, Txn, TxnId, View, WatchError};
 
 use crate::clock;
-use crate::facade::{Facade, PATIENCE, cause};
+use crate::facade::{Facade, TIMEOUT, cause};
 use crate::keys;
 use crate::messages::lease::{
     LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest, LeaseKeepAliveResponse, LeaseLeasesRequest, LeaseLeasesResponse,
@@ -45,7 +45,7 @@ impl Facade {
             ops: vec![record(key, seconds)],
             cause: cause("lease-grant"),
         };
-        match self.store.txn(txn, PATIENCE).await? {
+        match self.store.txn(txn, TIMEOUT).await? {
             Committed::At(revision) => {
                 Ok(LeaseGrantResponse { header: Some(self.header(revision)), id, ttl: seconds, error: String::new() })
             }
@@ -70,7 +70,7 @@ impl Facade {
         let key = keys::lease(request.id);
         let mut seconds = granted(&self.store.view(), &key);
         if seconds.is_none() {
-            seconds = granted(&self.store.linearizable_view(PATIENCE).await?, &key);
+            seconds = granted(&self.store.linearizable_view(TIMEOUT).await?, &key);
         }
         let Some(seconds) = seconds else { return Ok(self.kept_alive(request.id, 0)) };
         let txn = Txn {
@@ -80,7 +80,7 @@ impl Facade {
             cause: cause("lease-keep-alive"),
         };
         // a renewal may be forgotten if all members crash: the lease then ends as if it had come too late
-        let committed = self.store.txn_with(txn, Durability::Memory, PATIENCE).await?;
+        let committed = self.store.txn_with(txn, Durability::Memory, TIMEOUT).await?;
         Ok(self.kept_alive(request.id, if matches!(committed, Committed::At(_)) { seconds } else { 0 }))
     }
 
@@ -93,7 +93,7 @@ impl Facade {
     /// # Errors
     /// The store does not answer.
     pub async fn lease_time_to_live(&self, request: LeaseTimeToLiveRequest) -> Result<LeaseTimeToLiveResponse, Problem> {
-        let view = self.store.linearizable_view(PATIENCE).await?;
+        let view = self.store.linearizable_view(TIMEOUT).await?;
         let header = Some(self.header(view.revision()));
         let Some(granted_ttl) = granted(&view, &keys::lease(request.id)) else {
             return Ok(LeaseTimeToLiveResponse { header, id: request.id, ttl: -1, ..LeaseTimeToLiveResponse::default() });
@@ -108,7 +108,7 @@ impl Facade {
     /// # Errors
     /// The store does not answer.
     pub async fn lease_leases(&self, _request: LeaseLeasesRequest) -> Result<LeaseLeasesResponse, Problem> {
-        let view = self.store.linearizable_view(PATIENCE).await?;
+        let view = self.store.linearizable_view(TIMEOUT).await?;
         let leases = view.range(keys::LEASES, None).filter_map(|record| keys::lease_id(&record.key));
         Ok(LeaseLeasesResponse { header: Some(self.header(view.revision())), leases: leases.map(|id| LeaseStatus { id }).collect() })
     }
@@ -126,7 +126,7 @@ impl Facade {
                 if tries > 0 {
                     return Ok(());
                 }
-                view = self.store.linearizable_view(PATIENCE).await?;
+                view = self.store.linearizable_view(TIMEOUT).await?;
                 if view.get(&key).is_none() {
                     return Err(Problem::LeaseNotFound);
                 }
@@ -140,7 +140,7 @@ impl Facade {
                 ops.push(Op::Delete { key });
             }
             let txn = Txn { id: TxnId::random(), guards, ops, cause: cause("lease-end") };
-            if let Committed::Refused(refusal) = self.store.txn(txn, PATIENCE).await?
+            if let Committed::Refused(refusal) = self.store.txn(txn, TIMEOUT).await?
                 && fence.is_some()
                 && refusal.guard == 0
             {

@@ -14,9 +14,9 @@ use crate::keys;
 use crate::tls::Identity;
 
 /// How long the first member waits for each of the others to be made part of the group.
-const JOIN_PATIENCE: Duration = Duration::from_secs(30);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a member waits for the group to be complete, and for what a group that is has for it.
-const FORM_PATIENCE: Duration = Duration::from_secs(300);
+const FORM_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Which member of which group this process is.
 #[derive(Clone, Debug, clap::Args)]
@@ -91,7 +91,7 @@ impl MemberArgs {
             self.make_group(store).await?;
         }
         // written when the last member was taken in; a group that was complete before is so still
-        store.view_at_least(1, FORM_PATIENCE).await.context("the group did not form in time")?;
+        store.view_at_least(1, FORM_TIMEOUT).await.context("the group did not form in time")?;
         Ok(())
     }
 
@@ -101,7 +101,7 @@ impl MemberArgs {
         for (id, address) in self.peers.iter().filter(|(id, _)| !known.contains_key(id)) {
             let api_address = find(&self.clients, *id).map(|address| address.to_string()).unwrap_or_default();
             let member = Member { id: *id, peer_address: address.to_string(), api_address, role: MemberRole::Voter };
-            store.add_member(member, JOIN_PATIENCE).await.with_context(|| format!("cannot take in member {id}"))?;
+            store.add_member(member, JOIN_TIMEOUT).await.with_context(|| format!("cannot take in member {id}"))?;
         }
         let formed = Op::Put { key: Bytes::from_static(keys::FORMED), value: Bytes::new(), split: 0, terms: Vec::new() };
         let txn = Txn {
@@ -110,7 +110,7 @@ impl MemberArgs {
             ops: vec![formed],
             cause: cause("form"),
         };
-        store.txn(txn, JOIN_PATIENCE).await.context("cannot note that the group is complete")?;
+        store.txn(txn, JOIN_TIMEOUT).await.context("cannot note that the group is complete")?;
         Ok(())
     }
 }

@@ -14,7 +14,7 @@ use crate::plan::Plan;
 use crate::world::World;
 
 /// How long a client waits for an answer.
-const PATIENCE_MS: (u64, u64) = (200, 4_000);
+const TIMEOUT_MS: (u64, u64) = (200, 4_000);
 
 /// What clients share: the numbers of their questions, and what they know.
 pub struct Clients {
@@ -177,7 +177,7 @@ impl Clients {
     fn ask(&mut self, world: &World) -> Option<Waiting> {
         let member = self.dice.pick(&world.up())?;
         let what = self.question(&world.plan);
-        let patience = self.dice.millis(PATIENCE_MS.0, PATIENCE_MS.1);
+        let patience = self.dice.millis(TIMEOUT_MS.0, TIMEOUT_MS.1);
         let question = self.number();
         ask(world, member, question, what, patience)
     }

@@ -16,7 +16,7 @@ use crate::network::{Weather, address_of};
 use crate::world::World;
 
 /// Changes of members that are being asked for wait so long.
-const ADMINISTRATION_PATIENCE: Duration = Duration::from_secs(5);
+const ADMINISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// With volatile writes, a member has so long to catch up after a power cut before the next one.
 const POWER_PAUSE_MS: u64 = 1_000_000;
 /// The disks of members are asked for their condition so often.
@@ -395,12 +395,12 @@ impl Faults {
             world.add(id)?;
             let member = Membership { id, peer_address: address_of(id), api_address: String::new(), role: MemberRole::Voter };
             self.administer(world, format!("add member {id}"), None, move |store: trierarch_raft::Store| async move {
-                store.add_member(member, ADMINISTRATION_PATIENCE).await
+                store.add_member(member, ADMINISTRATION_TIMEOUT).await
             });
         } else if known.len() > *MEMBERS.start()
             && let Some(id) = self.dice.pick(&known).map(|member| member.id)
         {
-            let remove = move |store: trierarch_raft::Store| async move { store.remove_member(id, ADMINISTRATION_PATIENCE).await };
+            let remove = move |store: trierarch_raft::Store| async move { store.remove_member(id, ADMINISTRATION_TIMEOUT).await };
             self.administer(world, format!("remove member {id}"), Some(id), remove);
         }
         Ok(())

@@ -11,7 +11,7 @@ use crate::network::address_of;
 use crate::world::World;
 
 /// How long adding a member may take.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A group that is being founded.
 pub struct Founding {
@@ -45,7 +45,7 @@ impl Founding {
             self.member += 1;
             let id = self.member;
             let member = Member { id, peer_address: address_of(id), api_address: String::new(), role: MemberRole::Voter };
-            self.done = on_first(world, move |store| async move { store.add_member(member, PATIENCE).await })?;
+            self.done = on_first(world, move |store| async move { store.add_member(member, TIMEOUT).await })?;
             return Ok(false);
         }
         let first = world.members.get(&1).and_then(|member| member.store()).context("the first member runs")?;

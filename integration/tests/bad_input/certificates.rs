@@ -14,7 +14,7 @@ use serde_json::Value;
 use trierarch_integration::cluster::{Cluster, fail};
 use trierarch_integration::wait::until;
 
-use crate::{CERTIFICATE_SECONDS, MASTERS, PATIENCE, PORT, World, at, node_is_ready, text};
+use crate::{CERTIFICATE_SECONDS, MASTERS, PORT, TIMEOUT, World, at, node_is_ready, text};
 
 /// A certificate of the cluster's authority that was valid in 2020, and its key; both PEM.
 fn expired(cluster: &Cluster, user: &str, group: &str, usage: ExtendedKeyUsagePurpose) -> Result<(String, String)> {
@@ -111,7 +111,7 @@ pub(crate) fn expired_node(cluster: &Cluster) -> Result<()> {
     std::fs::write(node_dir.join("pki/client.pem"), &certificate)?;
     std::fs::write(node_dir.join("pki/client.key"), &key)?;
     kill(Pid::from_raw(agent(&node_dir)?), Signal::SIGKILL)?;
-    until("a certificate that is valid", PATIENCE, || {
+    until("a certificate that is valid", TIMEOUT, || {
         let log = cluster.log("n1")?;
         ensure!(log.contains("client certificate has expired, joining again with the token"), "nothing is in its log:\n{log}");
         ensure!(std::fs::read_to_string(node_dir.join("pki/client.pem"))? != certificate, "it still has the expired one");
@@ -122,7 +122,7 @@ pub(crate) fn expired_node(cluster: &Cluster) -> Result<()> {
         Ok(text(&lease, "/spec/renewTime").to_owned())
     };
     let before = renewed(cluster)?;
-    until("a heartbeat of the node", PATIENCE, || {
+    until("a heartbeat of the node", TIMEOUT, || {
         ensure!(renewed(cluster)? != before, "none since {before}");
         node_is_ready(cluster)
     })?;
@@ -130,13 +130,13 @@ pub(crate) fn expired_node(cluster: &Cluster) -> Result<()> {
 }
 
 pub(crate) fn renewed(world: &mut World) -> Result<()> {
-    until("the end of the first certificates", PATIENCE, || {
+    until("the end of the first certificates", TIMEOUT, || {
         ensure!(world.began.elapsed().as_secs() > CERTIFICATE_SECONDS, "they are valid");
         Ok(())
     })?;
     for master in MASTERS {
         // one that was started again has had its first certificates for less long
-        until("new certificates", PATIENCE, || {
+        until("new certificates", TIMEOUT, || {
             let log = world.cluster.log(master).context("every master has a log")?;
             ensure!(log.contains("Renewed this master's certificates"), "{master} says nothing of it");
             Ok(())

@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use trierarch_integration::cluster::{Cluster, fail};
 use trierarch_integration::wait::until;
 
-use crate::{MASTERS, PATIENCE, World, at, node_is_ready};
+use crate::{MASTERS, TIMEOUT, World, at, node_is_ready};
 
 /// Less than the store wants to be free, and more than it writes meanwhile.
 const NEARLY_FULL_MIB: u64 = 30;
@@ -21,17 +21,17 @@ fn ready(cluster: &Cluster, master: &str) -> Result<()> {
 }
 
 pub(crate) fn full_on_the_leader(world: &mut World) -> Result<()> {
-    let leader = world.cluster.settled(PATIENCE)?;
+    let leader = world.cluster.settled(TIMEOUT)?;
     let pid = world.cluster.pid(&leader)?;
     world.disk(&leader)?.fill(NEARLY_FULL_MIB)?;
     // a disk that nobody writes to is not looked at
-    until("another leader", PATIENCE, || {
+    until("another leader", TIMEOUT, || {
         world.write(10)?;
         let now = world.cluster.leader()?;
         ensure!(now != leader, "{now} still leads");
         Ok(())
     })?;
-    until("its readiness to say so", PATIENCE, || {
+    until("its readiness to say so", TIMEOUT, || {
         let error = unready(&world.cluster, &leader)?;
         ensure!(error.contains("the disk of") && error.contains("MiB left") && error.contains("make room"), "{error}");
         Ok(())
@@ -41,18 +41,18 @@ pub(crate) fn full_on_the_leader(world: &mut World) -> Result<()> {
     world.cluster.kubectl(&[&at(&leader)?, "get", "configmap", "through-the-full-one"])?;
     world.write(10)?;
     world.disk(&leader)?.release()?;
-    until("it ready again", PATIENCE, || ready(&world.cluster, &leader))?;
+    until("it ready again", TIMEOUT, || ready(&world.cluster, &leader))?;
     ensure!(world.cluster.pid(&leader)? == pid, "it was started again");
     Ok(())
 }
 
 pub(crate) fn full_everywhere(world: &mut World) -> Result<()> {
-    world.cluster.settled(PATIENCE)?;
+    world.cluster.settled(TIMEOUT)?;
     let pids: Vec<i32> = MASTERS.iter().map(|master| world.cluster.pid(master)).collect::<Result<_>>()?;
     for master in MASTERS {
         world.disk(master)?.fill(NEARLY_FULL_MIB)?;
     }
-    let (refused, _) = until("a refused write", PATIENCE, || match world.write(10) {
+    let (refused, _) = until("a refused write", TIMEOUT, || match world.write(10) {
         Ok(()) => anyhow::bail!("writes are still acknowledged"),
         Err(error) => Ok(format!("{error:#}")),
     })?;
@@ -63,7 +63,7 @@ pub(crate) fn full_everywhere(world: &mut World) -> Result<()> {
         let stored = world.cluster.get(&[&at(master)?, "configmaps", "-l", "kept=yes"])?;
         ensure!(stored["items"].as_array().is_some_and(|items| items.len() == world.acknowledged.len()), "{stored}");
     }
-    until("every master's readiness to say so", PATIENCE, || {
+    until("every master's readiness to say so", TIMEOUT, || {
         for master in MASTERS {
             let error = unready(&world.cluster, master)?;
             ensure!(error.contains("make room"), "{master}: {error}");
@@ -73,22 +73,22 @@ pub(crate) fn full_everywhere(world: &mut World) -> Result<()> {
     for master in MASTERS {
         world.disk(master)?.release()?;
     }
-    until("an acknowledged write", PATIENCE, || world.write(10))?;
+    until("an acknowledged write", TIMEOUT, || world.write(10))?;
     for master in MASTERS {
-        until("every master ready", PATIENCE, || ready(&world.cluster, master))?;
+        until("every master ready", TIMEOUT, || ready(&world.cluster, master))?;
     }
-    until("the node Ready", PATIENCE, || node_is_ready(&world.cluster))?;
+    until("the node Ready", TIMEOUT, || node_is_ready(&world.cluster))?;
     let after: Vec<i32> = MASTERS.iter().map(|master| world.cluster.pid(master)).collect::<Result<_>>()?;
     ensure!(pids == after, "a master was started again: {pids:?}, then {after:?}");
     Ok(())
 }
 
 pub(crate) fn not_a_single_block(world: &mut World) -> Result<()> {
-    world.cluster.settled(PATIENCE)?;
+    world.cluster.settled(TIMEOUT)?;
     let follower = world.follower()?;
     world.disk(follower)?.fill(0)?;
     // the others go on; this one takes what it is sent until a write fails
-    until("the end of its part in the group", PATIENCE, || {
+    until("the end of its part in the group", TIMEOUT, || {
         world.write(400_000)?;
         let status = world.cluster.raft_status()?;
         ensure!(status[follower]["role"] == "shutdown", "{}", status[follower]);
@@ -97,8 +97,8 @@ pub(crate) fn not_a_single_block(world: &mut World) -> Result<()> {
     let error = unready(&world.cluster, follower)?;
     ensure!(error.contains("make room"), "{error}");
     // the address that leads to all masters may lead to this one, too, until its readiness was looked at
-    until("an acknowledged write", PATIENCE, || world.write(10))?;
+    until("an acknowledged write", TIMEOUT, || world.write(10))?;
     world.disk(follower)?.release()?;
-    world.cluster.settled(PATIENCE)?;
+    world.cluster.settled(TIMEOUT)?;
     Ok(())
 }

@@ -7,11 +7,11 @@ use anyhow::{Context as _, Result, ensure};
 use trierarch_integration::cluster::{Cluster, fail, succeed};
 use trierarch_integration::wait::until;
 
-use crate::{PATIENCE, text};
+use crate::{TIMEOUT, text};
 
 pub(crate) fn missing(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["run", "missing", "--image=127.0.0.1:1/nobody/nothing:1", "--restart=Never"])?;
-    until("the reason in the pod's status", PATIENCE, || {
+    until("the reason in the pod's status", TIMEOUT, || {
         let pod = cluster.get(&["pod/missing"])?;
         let reason = text(&pod, "/status/containerStatuses/0/state/waiting/reason");
         ensure!(["ErrImagePull", "ImagePullBackOff"].contains(&reason), "{}", pod["status"]);
@@ -19,7 +19,7 @@ pub(crate) fn missing(cluster: &Cluster) -> Result<()> {
         ensure!(message.contains("127.0.0.1:1/nobody/nothing:1") && text(&pod, "/status/phase") == "Pending", "{}", pod["status"]);
         Ok(())
     })?;
-    until("the event", PATIENCE, || {
+    until("the event", TIMEOUT, || {
         let described = cluster.kubectl(&["describe", "pod", "missing"])?;
         ensure!(described.contains("Failed") && described.contains("127.0.0.1:1/nobody/nothing:1"), "{described}");
         Ok(())

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, Result, ensure};
 use trierarch_integration::wait::until;
 
-use crate::{PATIENCE, World, store_dir};
+use crate::{TIMEOUT, World, store_dir};
 
 /// The file that a master's log was written to last, and how much of it was written.
 fn newest_log(data_dir: &Path, master: &str) -> Result<(PathBuf, u64)> {
@@ -24,12 +24,12 @@ fn newest_log(data_dir: &Path, master: &str) -> Result<(PathBuf, u64)> {
 
 /// Kills a follower that has a log to lose, and does `strike` to the file that was written to last, whose length it is told.
 fn struck(world: &mut World, strike: impl FnOnce(&std::fs::File, u64) -> Result<()>) -> Result<&'static str> {
-    world.cluster.settled(PATIENCE)?;
+    world.cluster.settled(TIMEOUT)?;
     for _ in 0..3 {
         world.write(100)?;
     }
     let follower = world.follower()?;
-    world.cluster.up_to_date(follower, PATIENCE)?;
+    world.cluster.up_to_date(follower, TIMEOUT)?;
     world.cluster.crash(&[follower], || {
         let (path, length) = newest_log(world.cluster.data_dir(), follower)?;
         strike(&std::fs::OpenOptions::new().read(true).write(true).open(path)?, length)
@@ -40,7 +40,7 @@ fn struck(world: &mut World, strike: impl FnOnce(&std::fs::File, u64) -> Result<
 pub(crate) fn torn(world: &mut World) -> Result<()> {
     struck(world, |file, length| Ok(file.set_len(length.saturating_sub(7))?))?;
     world.write(100)?;
-    world.cluster.settled(PATIENCE)?;
+    world.cluster.settled(TIMEOUT)?;
     Ok(())
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn damaged(world: &mut World) -> Result<()> {
         file.write_all_at(&tail, length - 33)?;
         Ok(())
     })?;
-    until("its refusal to start", PATIENCE, || {
+    until("its refusal to start", TIMEOUT, || {
         let log = world.cluster.log(follower)?;
         ensure!(log.contains("the data is damaged") && log.contains("empty directory"), "it logged\n{}", last_lines(&log));
         Ok(())
@@ -67,7 +67,7 @@ pub(crate) fn damaged(world: &mut World) -> Result<()> {
     if let Some(disk) = world.disks.get_mut(follower) {
         disk.moved(aside.join("store"));
     }
-    world.cluster.settled(PATIENCE)?;
+    world.cluster.settled(TIMEOUT)?;
     world.write(100)
 }
 

@@ -31,7 +31,7 @@ const NETWORK: &str = "10.131.79.0";
 const PORT: &str = "16645";
 const MASTERS: [&str; 3] = ["m1", "m2", "m3"];
 /// How long a condition may take on a machine that is busy with other things. What is slower than this is broken.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the masters' certificates are valid.
 const CERTIFICATE_SECONDS: u64 = 45;
 /// The store keeps 48 MiB free; two write-ahead logs set aside 18 MiB each.
@@ -146,7 +146,7 @@ impl World {
 
     /// A master that does not lead.
     fn follower(&self) -> Result<&'static str> {
-        let (leader, _) = until("a leader", PATIENCE, || self.cluster.leader())?;
+        let (leader, _) = until("a leader", TIMEOUT, || self.cluster.leader())?;
         MASTERS.into_iter().find(|master| *master != leader).context("three masters have two followers")
     }
 }
@@ -159,7 +159,7 @@ fn at(master: &str) -> Result<String> {
 }
 
 fn everything_is_there(world: &mut World) -> Result<()> {
-    world.cluster.settled(PATIENCE)?;
+    world.cluster.settled(TIMEOUT)?;
     // each master by itself, from its own copy
     for master in MASTERS {
         let stored = world.cluster.get(&[&at(master)?, "configmaps", "-l", "kept=yes"])?;
@@ -168,7 +168,7 @@ fn everything_is_there(world: &mut World) -> Result<()> {
         let lost: Vec<&String> = world.acknowledged.iter().filter(|name| !names.contains(&name.as_str())).collect();
         ensure!(lost.is_empty(), "acknowledged and lost on {master}: {lost:?}");
     }
-    until("the node Ready", PATIENCE, || node_is_ready(&world.cluster))?;
+    until("the node Ready", TIMEOUT, || node_is_ready(&world.cluster))?;
     Ok(())
 }
 

@@ -69,7 +69,7 @@ pub(crate) fn damaged_master(data_dir: &Path) -> Result<()> {
     damage(data_dir, "m2")?;
     up_again(&cluster, &[])?;
     it_is_there(&cluster)?;
-    cluster.settled(crate::PATIENCE)?;
+    cluster.settled(crate::TIMEOUT)?;
     let aside =
         std::fs::read_dir(data_dir.join("masters"))?.flatten().any(|entry| entry.file_name().to_string_lossy().starts_with("m2.replaced-"));
     ensure!(aside, "its directory is kept");

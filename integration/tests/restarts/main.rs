@@ -30,7 +30,7 @@ const NAME: &str = "rs";
 const NETWORK: &str = "10.153.0.0";
 const PORT: &str = "7553";
 /// How long a condition may take on a machine that is busy with other things. What is slower than this is broken.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What was asked for on the command line.
 struct Options {
@@ -110,7 +110,7 @@ fn up_again(cluster: &Cluster, options: &[&str]) -> Result<String> {
 
 /// Ends every process of the cluster at once, and waits until they are gone.
 fn kill_everything() -> Result<()> {
-    Traces::end_processes(NAME, PATIENCE)
+    Traces::end_processes(NAME, TIMEOUT)
 }
 
 /// Takes the cluster down, and checks that nothing is left on the machine.

@@ -8,7 +8,7 @@ use anyhow::{Context as _, Result, ensure};
 use trierarch_integration::cluster::Cluster;
 use trierarch_integration::wait::until;
 
-use crate::{PATIENCE, finish, up_again};
+use crate::{TIMEOUT, finish, up_again};
 
 /// Made by that version's `up`, `build`, `push` and kubectl, then all of its processes were killed. `older/README.md` says how.
 const ARCHIVE: &[u8] = include_bytes!("older/cd99fc9.tar.zst");
@@ -30,11 +30,11 @@ pub(crate) fn first_version(data_dir: &Path) -> Result<()> {
         cluster.get(&["service", "web"])?["spec"]["clusterIP"] == include_str!("older/address").trim(),
         "its Service has another address"
     );
-    until("the old pods on the old image", PATIENCE, || {
+    until("the old pods on the old image", TIMEOUT, || {
         let ready = cluster.get(&["deployment", "web"])?["status"]["readyReplicas"].clone();
         ensure!(ready == 2, "{ready} of 2 are ready");
         Ok(())
     })?;
-    cluster.settled(PATIENCE)?;
+    cluster.settled(TIMEOUT)?;
     finish(cluster, data_dir)
 }

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use trierarch_integration::cluster::{Cluster, succeed};
 use trierarch_integration::wait::until;
 
-use crate::{NAME, NEW, PATIENCE, finish, kill_everything, up_again};
+use crate::{NAME, NEW, TIMEOUT, finish, kill_everything, up_again};
 
 /// It notes each of its starts and orderly ends in its volume.
 const PROGRAM: &str = "trap 'echo ended >>/data/notes; exit 0' TERM; echo began >>/data/notes; while :; do /bin/busybox sleep 0.1; done";
@@ -37,7 +37,7 @@ fn kept(cluster: &Cluster) -> Result<Kept> {
 
 /// Waits until the pod has noted this much.
 fn notes(cluster: &Cluster, expected: &str) -> Result<()> {
-    until("the pod's notes", PATIENCE, || {
+    until("the pod's notes", TIMEOUT, || {
         let notes = cluster.kubectl(&["exec", "keeper", "--", "/bin/busybox", "cat", "/data/notes"])?;
         ensure!(notes.split_whitespace().collect::<Vec<_>>().join(" ") == expected, "{notes:?} instead of {expected:?}");
         Ok(())

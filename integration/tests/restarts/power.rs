@@ -12,7 +12,7 @@ use trierarch_integration::load::Load;
 use trierarch_integration::wait::{now, until};
 
 use crate::machine::Machine;
-use crate::{NAME, NEW, PATIENCE, finish_on, up_again};
+use crate::{NAME, NEW, TIMEOUT, finish_on, up_again};
 
 const CLIENTS: usize = 3;
 /// Clients write as ever when each got so many acknowledgements.
@@ -34,7 +34,7 @@ pub(crate) fn cuts(data_dir: &Path, cuts: u32, random: &mut StdRng) -> Result<()
         let label = format!("cut-{done}");
         let load = Load::start(&cluster.kubeconfig(), &label, CLIENTS)?;
         let began = now();
-        until("every client writes", PATIENCE, || load.everybody_wrote(SETTLED, began))?;
+        until("every client writes", TIMEOUT, || load.everybody_wrote(SETTLED, began))?;
         synced(&machine, random.random_range(0..40), || true)?;
         let (unsynced, kept) = machine.cut_power(|most| random.random_range(0..=most))?;
         done += 1;
@@ -45,13 +45,13 @@ pub(crate) fn cuts(data_dir: &Path, cuts: u32, random: &mut StdRng) -> Result<()
         }
         let down = now();
         up_again(&cluster, &[])?;
-        until("every client writes again", PATIENCE, || load.everybody_wrote(SETTLED, down))?;
+        until("every client writes again", TIMEOUT, || load.everybody_wrote(SETTLED, down))?;
         println!("     up again after {:.1} s", down.elapsed().as_secs_f64());
         let findings = load.finish()?;
         findings.judge()?;
         acknowledged.extend(findings.history.created().iter().cloned());
     }
-    cluster.settled(PATIENCE)?;
+    cluster.settled(TIMEOUT)?;
     for master in cluster.masters()? {
         let server = format!("--server={}", cluster.server(&master)?);
         let listed = cluster.kubectl(&[&server, "get", "configmaps", "-o", "name"])?;
@@ -66,7 +66,7 @@ pub(crate) fn cuts(data_dir: &Path, cuts: u32, random: &mut StdRng) -> Result<()
 /// Waits for so many further syncs, as long as somebody is there to make them.
 fn synced(machine: &Machine, more: u64, mut goes_on: impl FnMut() -> bool) -> Result<()> {
     let begin = machine.syncs();
-    until("further syncs", PATIENCE, || {
+    until("further syncs", TIMEOUT, || {
         let syncs = machine.syncs();
         ensure!(syncs >= begin + more || !goes_on(), "{syncs}, {begin} before");
         Ok(())

@@ -13,7 +13,7 @@ use nix::unistd::Pid;
 use serde_json::json;
 use trierarch_integration::wait::now;
 
-use crate::{PATIENCE, World};
+use crate::{TIMEOUT, World};
 
 /// Requests on their way at the same time.
 const IN_FLIGHT: usize = 64;
@@ -33,7 +33,7 @@ pub(crate) fn catches_up(world: &mut World) -> Result<()> {
     kill(pid, Signal::SIGCONT)?;
     written?;
     let returned = now();
-    world.cluster.up_to_date(follower, PATIENCE)?;
+    world.cluster.up_to_date(follower, TIMEOUT)?;
     let back = returned.elapsed();
     println!("     {entries} entries in {:.1} s; the member was up to date {} ms after it came back", took.as_secs_f64(), back.as_millis());
     ensure!(back <= BACK_WITHIN, "it took {back:?}");

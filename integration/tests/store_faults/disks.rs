@@ -14,7 +14,7 @@ use trierarch_integration::history::Answer;
 use trierarch_integration::load::{ask_once, named};
 use trierarch_integration::wait::{now, until};
 
-use crate::{HEALED_WITHIN, LASTING, MASTERS, PATIENCE, SETTLED, World, at, lasted, under_load, unready};
+use crate::{HEALED_WITHIN, LASTING, MASTERS, SETTLED, TIMEOUT, World, at, lasted, under_load, unready};
 
 /// How long a slow sync takes: several elections.
 const SLOW: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ pub(crate) fn failed_sync(world: &mut World) -> Result<()> {
             let (pid, said) = (world.cluster.pid(master)?, world.cluster.log(master)?.len());
             let struck = now();
             world.machines.disk(master)?.fail_syncs("log/", 1);
-            until("its end", PATIENCE, || {
+            until("its end", TIMEOUT, || {
                 ensure!(
                     world.cluster.pid(master).ok() != Some(pid),
                     "{} syncs are still to fail",
@@ -49,7 +49,7 @@ pub(crate) fn failed_sync(world: &mut World) -> Result<()> {
             for part in ["Raft has stopped on this member", "Input/output error", "the store has stopped"] {
                 ensure!(log.contains(part), "{master} did not say {part:?}:\n{log}");
             }
-            until("every client writes", PATIENCE, || load.everybody_wrote(SETTLED, struck))?;
+            until("every client writes", TIMEOUT, || load.everybody_wrote(SETTLED, struck))?;
             println!("     a sync of {master} failed: longest gap {} ms", load.longest_gap(struck, now()).as_millis());
             // what the system showed it after its start was not on the disk: it must not have counted on that
             world.cluster.settled(HEALED_WITHIN)?;
@@ -88,7 +88,7 @@ pub(crate) fn flipped_bits(world: &mut World) -> Result<()> {
             println!("     {follower}: a bit of {} at {offset} was flipped: {how}", path.display());
             if refused {
                 world.machines.replace(&world.cluster, follower)?;
-                world.cluster.settled(PATIENCE)?;
+                world.cluster.settled(TIMEOUT)?;
             }
             let (ours, theirs) = (content(&world.cluster, follower)?, content(&world.cluster, leader)?);
             ensure!(ours.len() == LARGE_OBJECTS + SMALL_OBJECTS, "{follower} serves {} objects", ours.len());
@@ -128,7 +128,7 @@ fn flip(world: &mut World, master: &str, (folder, part): (&str, &str)) -> Result
 
 /// Whether a master refuses to start, or takes part again.
 fn outcome(world: &World, master: &str, said: usize) -> Result<bool> {
-    let (refused, _) = until("its start or its refusal", PATIENCE, || {
+    let (refused, _) = until("its start or its refusal", TIMEOUT, || {
         let log = world.cluster.log(master)?;
         // a damaged state is built again from the whole log, which is told with what was wrong
         if log.get(said..).unwrap_or_default().lines().any(|line| line.contains(DAMAGED) && !line.contains(REBUILT)) {
@@ -140,7 +140,7 @@ fn outcome(world: &World, master: &str, said: usize) -> Result<bool> {
     })?;
     // it may have started and noticed later
     if !refused {
-        world.cluster.settled(PATIENCE)?;
+        world.cluster.settled(TIMEOUT)?;
     }
     Ok(refused)
 }
@@ -157,13 +157,13 @@ pub(crate) fn full_on_the_leader(world: &mut World) -> Result<()> {
         let struck = now();
         let used = world.machines.disk(leader)?.used_bytes();
         world.machines.disk(leader)?.set_capacity(used);
-        until("another leader", PATIENCE, || {
+        until("another leader", TIMEOUT, || {
             let new = world.cluster.leader()?;
             ensure!(new != leader, "{new} still leads");
             Ok(())
         })?;
-        until("every client writes", PATIENCE, || load.everybody_wrote(SETTLED, struck))?;
-        until("its readiness to say so", PATIENCE, || {
+        until("every client writes", TIMEOUT, || load.everybody_wrote(SETTLED, struck))?;
+        until("its readiness to say so", TIMEOUT, || {
             let error = unready(&world.cluster, leader)?;
             ensure!(error.contains("the disk of") && error.contains("make room"), "{error}");
             Ok(())
@@ -184,7 +184,7 @@ pub(crate) fn full_everywhere(world: &mut World) -> Result<()> {
             disk.set_capacity(used + NEARLY_FULL_BYTES);
         }
         let entrance = world.cluster.entrance(MASTERS[0])?;
-        let (refused, _) = until("a refused write", PATIENCE, || {
+        let (refused, _) = until("a refused write", TIMEOUT, || {
             let tried = named(&format!("too-much-{}", now().duration_since(began).as_millis()));
             match ask_once(&entrance, async |api| api.create(&PostParams::default(), &tried).await)? {
                 Answer::Refused(why) => Ok(why),
@@ -215,7 +215,7 @@ pub(crate) fn slow(world: &mut World) -> Result<()> {
             world.machines.disk(master)?.slow_syncs(SLOW);
             let struck = now();
             lasted(struck, LASTING)?;
-            until("every client writes", PATIENCE, || load.everybody_wrote(SETTLED, struck))?;
+            until("every client writes", TIMEOUT, || load.everybody_wrote(SETTLED, struck))?;
             let gap = load.longest_gap(struck, now());
             world.machines.disk(master)?.slow_syncs(Duration::ZERO);
             println!("     each sync of {what} took {} ms: longest gap {} ms", SLOW.as_millis(), gap.as_millis());

@@ -13,7 +13,7 @@ use trierarch_integration::load::{Load, ask_once, named};
 use trierarch_integration::network_faults::{BrokenLink, Direction};
 use trierarch_integration::wait::{now, until};
 
-use crate::{CLIENTS, HEALED_WITHIN, LASTING, MASTERS, PATIENCE, SETTLED, World, at, lasted, play, under_load, unready};
+use crate::{CLIENTS, HEALED_WITHIN, LASTING, MASTERS, SETTLED, TIMEOUT, World, at, lasted, play, under_load, unready};
 
 const DIRECTIONS: [Direction; 3] = [Direction::Both, Direction::In, Direction::Out];
 /// A refusal that comes at once comes within this, a TLS handshake on a busy machine included.
@@ -35,7 +35,7 @@ pub(crate) fn cut_off_follower(world: &mut World) -> Result<()> {
             let struck = now();
             let link = BrokenLink::isolate(&world.cluster, follower, direction)?;
             lasted(struck, LASTING)?;
-            until("every client writes", PATIENCE, || load.everybody_wrote(SETTLED, struck))?;
+            until("every client writes", TIMEOUT, || load.everybody_wrote(SETTLED, struck))?;
             link.heal()?;
             let healed = now();
             let still = world.cluster.settled(HEALED_WITHIN)?;
@@ -58,13 +58,13 @@ pub(crate) fn cut_off_leader(world: &mut World) -> Result<()> {
             let (leader, follower) = world.leader_and_follower()?;
             let struck = now();
             let link = BrokenLink::isolate(&world.cluster, leader, direction)?;
-            let (_, took) = until("another leader", PATIENCE, || {
+            let (_, took) = until("another leader", TIMEOUT, || {
                 let status: Value = world.cluster.raft_status()?;
                 let leads = MASTERS.iter().find(|master| **master != leader && status[**master]["role"] == "leader");
                 ensure!(leads.is_some(), "{follower} says {}", status[follower]);
                 Ok(())
             })?;
-            until("every client writes", PATIENCE, || load.everybody_wrote(SETTLED, struck))?;
+            until("every client writes", TIMEOUT, || load.everybody_wrote(SETTLED, struck))?;
             let gap = load.longest_gap(struck, now());
             link.heal()?;
             let healed = now();
@@ -82,7 +82,7 @@ pub(crate) fn cut_off_leader(world: &mut World) -> Result<()> {
 
 /// A load whose clients each keep to one master.
 fn load_at_each(world: &World, label: &str) -> Result<Load> {
-    world.cluster.settled(PATIENCE)?;
+    world.cluster.settled(TIMEOUT)?;
     let entrances = MASTERS.iter().map(|master| world.cluster.entrance(master)).collect::<Result<Vec<_>>>()?;
     Load::start_through(&entrances, label, CLIENTS)
 }
@@ -96,15 +96,15 @@ pub(crate) fn leader_with_clients_only(world: &mut World) -> Result<()> {
         let (of_leader, of_follower) = (at(cluster, leader)?, at(cluster, follower)?);
         let struck = now();
         let link = BrokenLink::isolate(cluster, leader, Direction::Both)?;
-        until("writes elsewhere", PATIENCE, || load.somebody_wrote(SETTLED, struck))?;
-        until("a new value elsewhere", PATIENCE, || {
+        until("writes elsewhere", TIMEOUT, || load.somebody_wrote(SETTLED, struck))?;
+        until("a new value elsewhere", TIMEOUT, || {
             cluster.kubectl(&[&of_follower, "patch", "configmap", "honest", "-p", r#"{"data":{"v":"new"}}"#])
         })?;
         // a read that may not be stale is no read here
         let entrance = cluster.entrance(leader)?;
         let read = ask_once(&entrance, async |api| api.get("honest").await)?;
         ensure!(read.undecided(), "{leader} answered {read:?}");
-        until("a refusal at once that says who is missing", PATIENCE, || {
+        until("a refusal at once that says who is missing", TIMEOUT, || {
             let asked = now();
             let answer = ask_once(&entrance, async |api| api.create(&PostParams::default(), &named("honest-refused")).await)?;
             let Answer::Refused(why) = answer else { bail!("{leader} answered {answer:?}") };
@@ -138,7 +138,7 @@ pub(crate) fn paused_leader(world: &mut World) -> Result<()> {
             let struck = now();
             kill(pid, Signal::SIGSTOP)?;
             let elsewhere =
-                until("writes elsewhere", PATIENCE, || load.somebody_wrote(SETTLED, struck)).and_then(|_| lasted(struck, LASTING));
+                until("writes elsewhere", TIMEOUT, || load.somebody_wrote(SETTLED, struck)).and_then(|_| lasted(struck, LASTING));
             kill(pid, Signal::SIGCONT)?;
             elsewhere?;
             let resumed = now();
@@ -159,7 +159,7 @@ pub(crate) fn lost_packets(world: &mut World) -> Result<()> {
             let struck = now();
             let link = BrokenLink::new(&world.cluster, leader, &peers, Direction::Both, LOST)?;
             lasted(struck, LASTING)?;
-            until("every client writes", PATIENCE, || load.everybody_wrote(SETTLED, struck))?;
+            until("every client writes", TIMEOUT, || load.everybody_wrote(SETTLED, struck))?;
             let gap = load.longest_gap(struck, now());
             link.heal()?;
             let healed = now();

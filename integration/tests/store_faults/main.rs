@@ -37,7 +37,7 @@ const NETWORK: &str = "10.152.0.0";
 const PORT: &str = "7552";
 const MASTERS: [&str; 3] = ["m1", "m2", "m3"];
 /// How long a condition may take on a machine that is busy with other things. What is slower than this is broken.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 /// How long everybody may wait for the cluster once nothing is broken any more. A voter that cannot tell what it has lost waits for 10 s.
 const HEALED_WITHIN: Duration = Duration::from_secs(30);
 /// Clients that write meanwhile.
@@ -137,7 +137,7 @@ impl World {
 
     /// Who leads a group that is whole, and somebody who follows.
     fn leader_and_follower(&self) -> Result<(&'static str, &'static str)> {
-        let leader = self.cluster.settled(PATIENCE)?;
+        let leader = self.cluster.settled(TIMEOUT)?;
         let leader = MASTERS.into_iter().find(|master| *master == leader).context("a stranger leads")?;
         let follower = MASTERS.into_iter().find(|master| *master != leader).context("three masters have two followers")?;
         Ok((leader, follower))
@@ -146,7 +146,7 @@ impl World {
 
 /// Lets clients write through the address that leads to all masters, lets something happen meanwhile, and judges what the clients saw.
 fn under_load(world: &mut World, label: &str, happens: impl FnOnce(&mut World, &Load) -> Result<()>) -> Result<()> {
-    world.cluster.settled(PATIENCE)?;
+    world.cluster.settled(TIMEOUT)?;
     let load = Load::start(&world.cluster.kubeconfig(), label, CLIENTS)?;
     play(world, load, label, happens)
 }
@@ -154,7 +154,7 @@ fn under_load(world: &mut World, label: &str, happens: impl FnOnce(&mut World, &
 /// The same with a load that has just begun.
 fn play(world: &mut World, load: Load, label: &str, happens: impl FnOnce(&mut World, &Load) -> Result<()>) -> Result<()> {
     let began = now();
-    until("every client writes", PATIENCE, || load.everybody_wrote(SETTLED, began))?;
+    until("every client writes", TIMEOUT, || load.everybody_wrote(SETTLED, began))?;
     let happened = happens(world, &load);
     let over = now();
     let healed = happened.and_then(|()| {
@@ -197,7 +197,7 @@ fn unready(cluster: &Cluster, master: &str) -> Result<String> {
 
 /// Waits until something has lasted for so long.
 fn lasted(since: std::time::Instant, long: Duration) -> Result<()> {
-    until("its end", PATIENCE, || {
+    until("its end", TIMEOUT, || {
         ensure!(since.elapsed() >= long, "it is not over");
         Ok(())
     })?;

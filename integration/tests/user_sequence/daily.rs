@@ -10,7 +10,7 @@ use trierarch_integration::cluster::{Cluster, fail};
 use trierarch_integration::wait::until;
 
 use crate::shop::{self, one_of, pods, ready_pods, text};
-use crate::{PATIENCE, World};
+use crate::{TIMEOUT, World};
 
 /// A kubectl that runs on while the test looks at what it prints.
 struct Following {
@@ -37,7 +37,7 @@ impl Following {
     fn line(&self, what: &str, fulfils: impl Fn(&str) -> bool) -> Result<String> {
         let mut seen = Vec::new();
         loop {
-            match self.lines.recv_timeout(PATIENCE) {
+            match self.lines.recv_timeout(TIMEOUT) {
                 Ok(line) if fulfils(&line) => return Ok(line),
                 Ok(line) => seen.push(line),
                 Err(error) => bail!("{what} was not printed ({error}), but:\n{}", seen.join("\n")),
@@ -135,7 +135,7 @@ pub(crate) fn describe(cluster: &Cluster) -> Result<()> {
     };
     let events = ["Scheduled", "Successfully assigned default/redis-", "Created", "Started"];
     contains(&["describe", "pod", &pod], &["Node: n", "Controlled By: ReplicationController/redis", "Ready True", "QoS Class: Burstable"])?;
-    until("the pod's events", PATIENCE, || contains(&["describe", "pod", &pod], &events))?;
+    until("the pod's events", TIMEOUT, || contains(&["describe", "pod", &pod], &events))?;
     contains(&["describe", "node", "n1"], &["Ready True", "KubeletReady", "PodCIDR: 10.244.", "Non-terminated Pods:", "shop-"])?;
     contains(&["describe", "service", "shop"], &["Selector: app=shop", "TargetPort: http/TCP", "Endpoints: 10.244."])?;
     contains(&["describe", "deployment", "shop"], &["3 desired | 3 updated | 3 total | 3 available | 0 unavailable", "ScalingReplicaSet"])
@@ -147,7 +147,7 @@ fn through_port_forward(cluster: &Cluster, target: &str, port: u16, request: &[u
     let line = forward.line("the local port", |line| line.contains("127.0.0.1:"))?;
     let local: u16 = line.split("127.0.0.1:").nth(1).and_then(|rest| rest.split(' ').next()).context(line.clone())?.parse()?;
     let mut stream = std::net::TcpStream::connect(("127.0.0.1", local))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(TIMEOUT))?;
     stream.write_all(request)?;
     let mut answer = Vec::new();
     let mut part = [0; 4096];
@@ -173,9 +173,9 @@ pub(crate) fn port_forward(cluster: &Cluster) -> Result<()> {
 
 pub(crate) fn scale_and_label(cluster: &Cluster) -> Result<()> {
     cluster.kubectl(&["scale", "deployment/shop", "--replicas=5"])?;
-    until("5 shop pods", PATIENCE, || ready_pods(cluster, "app=shop", 5))?;
+    until("5 shop pods", TIMEOUT, || ready_pods(cluster, "app=shop", 5))?;
     cluster.kubectl(&["scale", "deployment/shop", "--replicas=3"])?;
-    until("3 shop pods", PATIENCE, || ready_pods(cluster, "app=shop", 3))?;
+    until("3 shop pods", TIMEOUT, || ready_pods(cluster, "app=shop", 3))?;
     cluster.kubectl(&["label", "deployment/shop", "tier=front"])?;
     ensure!(cluster.kubectl(&["get", "deployments", "-l", "tier=front", "-o", "name"])?.trim() == "deployment.apps/shop");
     cluster.kubectl(&["label", "deployment/shop", "tier-"])?;
@@ -193,7 +193,7 @@ fn variable_of(cluster: &Cluster, variable: &str) -> Result<Option<String>> {
 }
 
 pub(crate) fn rollout(cluster: &Cluster) -> Result<()> {
-    let status = || cluster.kubectl(&["rollout", "status", "deployment/shop", &format!("--timeout={}s", PATIENCE.as_secs())]);
+    let status = || cluster.kubectl(&["rollout", "status", "deployment/shop", &format!("--timeout={}s", TIMEOUT.as_secs())]);
     let revisions = || -> Result<Vec<u32>> {
         let history = cluster.kubectl(&["rollout", "history", "deployment/shop"])?;
         Ok(history.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok()).collect())
@@ -206,7 +206,7 @@ pub(crate) fn rollout(cluster: &Cluster) -> Result<()> {
     let printed = status()?;
     ensure!(printed.contains("successfully rolled out"), "{printed}");
     ensure!(revisions()?.contains(&(first + 1)), "{:?} after {before:?}", revisions()?);
-    let (pods_now, _) = until("only new pods", PATIENCE, || ready_pods(cluster, "app=shop", 3))?;
+    let (pods_now, _) = until("only new pods", TIMEOUT, || ready_pods(cluster, "app=shop", 3))?;
     for pod in pods_now {
         let season = cluster.kubectl(&["exec", text(&pod, "/metadata/name"), "-c", "web", "--", "sh", "-c", "echo $SEASON"])?;
         ensure!(season.trim() == "winter", "{season}");
@@ -219,11 +219,11 @@ pub(crate) fn rollout(cluster: &Cluster) -> Result<()> {
         "undo makes the old revision the newest: {:?}",
         revisions()?
     );
-    until("3 shop pods", PATIENCE, || ready_pods(cluster, "app=shop", 3))?;
+    until("3 shop pods", TIMEOUT, || ready_pods(cluster, "app=shop", 3))?;
     let old = pods_of()?;
     cluster.kubectl(&["rollout", "restart", "deployment/shop"])?;
     status()?;
-    until("3 shop pods", PATIENCE, || ready_pods(cluster, "app=shop", 3))?;
+    until("3 shop pods", TIMEOUT, || ready_pods(cluster, "app=shop", 3))?;
     ensure!(pods_of()?.iter().all(|uid| !old.contains(uid)), "a pod of before the restart is left");
     Ok(())
 }
@@ -232,7 +232,7 @@ pub(crate) fn delete_pod(cluster: &Cluster) -> Result<()> {
     let pod = one_of(cluster, "app=shop")?;
     let uid = text(&cluster.get(&["pod", &pod])?, "/metadata/uid").to_owned();
     cluster.kubectl(&["delete", "pod", &pod])?;
-    let (now, _) = until("3 shop pods", PATIENCE, || ready_pods(cluster, "app=shop", 3))?;
+    let (now, _) = until("3 shop pods", TIMEOUT, || ready_pods(cluster, "app=shop", 3))?;
     ensure!(now.iter().all(|pod| text(pod, "/metadata/uid") != uid), "the deleted pod is still there");
     Ok(())
 }
@@ -243,7 +243,7 @@ pub(crate) fn delete_all(world: &mut World) -> Result<()> {
     }
     let cluster = &world.cluster;
     cluster.kubectl(&["delete", "-f", shop::folder().to_str().context("the path is text")?])?;
-    until("no pod", PATIENCE, || {
+    until("no pod", TIMEOUT, || {
         let left = cluster.get(&["pods,replicasets,replicationcontrollers,endpointslices", "-l", "app in (shop,redis)"])?;
         let names: Vec<&str> = left["items"].as_array().into_iter().flatten().map(|item| text(item, "/metadata/name")).collect();
         ensure!(names.is_empty(), "{names:?} are left");

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -16,7 +17,7 @@ use trierarch_integration::wait::{now, until};
 use trierarch_integration::watching::Watching;
 
 use crate::shop::{is_ready, pods, ready_pods, text};
-use crate::{NODES, PATIENCE, World, two_nodes_are_ready};
+use crate::{NODES, TIMEOUT, World, two_nodes_are_ready};
 
 /// A lost node's pods must run elsewhere after 10 s. Three times that is allowed here, because the machine does other things too.
 const REPLACEMENT_MAX: Duration = Duration::from_secs(30);
@@ -30,7 +31,7 @@ fn traffic(world: &World) -> Result<&Traffic> {
 pub(crate) fn no_request_was_dropped(world: &mut World) -> Result<()> {
     let traffic = traffic(world)?;
     for node in NODES {
-        traffic.goes_on(&world.cluster, node, ENOUGH, PATIENCE)?;
+        traffic.goes_on(&world.cluster, node, ENOUGH, TIMEOUT)?;
         let counts = traffic.counts(&world.cluster, node)?;
         ensure!(counts.failed() == 0, "on {node}: {counts:?}\n{}", traffic.failures(&world.cluster, node));
     }
@@ -80,7 +81,7 @@ fn servers() -> Result<BTreeSet<(i32, u64)>> {
 
 pub(crate) fn killed_agents_find_their_containers(world: &mut World) -> Result<()> {
     let cluster = &world.cluster;
-    until("3 shop pods", PATIENCE, || ready_pods(cluster, "app=shop", 3))?;
+    until("3 shop pods", TIMEOUT, || ready_pods(cluster, "app=shop", 3))?;
     let traffic = traffic(world)?;
     let failures = |node| -> Result<u64> { Ok(traffic.counts(cluster, node)?.by_address_failed) };
     let failed_before = [failures(NODES[0])?, failures(NODES[1])?];
@@ -91,12 +92,12 @@ pub(crate) fn killed_agents_find_their_containers(world: &mut World) -> Result<(
     for (pid, _) in &before {
         kill(Pid::from_raw(*pid), Signal::SIGKILL)?;
     }
-    until("both agents again", PATIENCE, || {
+    until("both agents again", TIMEOUT, || {
         let now = agents(cluster)?;
         ensure!(now.len() == 2 && now.is_disjoint(&before), "{now:?}");
         Ok(())
     })?;
-    let (_, took) = until("exec through the new agents", PATIENCE, || {
+    let (_, took) = until("exec through the new agents", TIMEOUT, || {
         for pod in pods(cluster, "app=shop")? {
             cluster.kubectl(&["exec", text(&pod, "/metadata/name"), "-c", "web", "--", "true"])?;
         }
@@ -104,14 +105,14 @@ pub(crate) fn killed_agents_find_their_containers(world: &mut World) -> Result<(
     })?;
     println!("     the new agents served what the old ones had started after {took:.1?}");
     ensure!(servers_before.is_subset(&servers()?), "the containers are other processes now");
-    let (ready, _) = until("3 shop pods", PATIENCE, || ready_pods(cluster, "app=shop", 3))?;
+    let (ready, _) = until("3 shop pods", TIMEOUT, || ready_pods(cluster, "app=shop", 3))?;
     for pod in ready {
         let restarts = pod.pointer("/status/containerStatuses/0/restartCount").and_then(Value::as_i64);
         ensure!(restarts == Some(0), "a container was started again: {restarts:?}");
     }
     // names are answered by the agent, so for a moment only addresses lead to the shop; after it, both
     for (node, before) in NODES.into_iter().zip(failed_before) {
-        traffic.goes_on(cluster, node, ENOUGH, PATIENCE)?;
+        traffic.goes_on(cluster, node, ENOUGH, TIMEOUT)?;
         let after = failures(node)?;
         ensure!(after == before, "{} requests by address failed on {node}", after - before);
     }
@@ -119,10 +120,14 @@ pub(crate) fn killed_agents_find_their_containers(world: &mut World) -> Result<(
 }
 
 /// How many connections the forwarder of `up` holds to a master.
-fn connections_to(master: Ipv4Addr) -> Result<usize> {
+fn connections_to(cluster: &Cluster, master: Ipv4Addr) -> Result<usize> {
     // `Spec:` Documentation/networking/proc_net_tcp: addresses as the machine's own hexadecimal, state 01 is ESTABLISHED
     let address = format!("{:08X}:{:04X}", u32::from_ne_bytes(master.octets()), 6443);
-    let table = std::fs::read_to_string("/proc/net/tcp")?;
+    // its thread is in the network namespace of the cluster's bridge
+    let mut threads = std::fs::read_dir(format!("/proc/{}/task", cluster.pid("supervisor")?))?.flatten().map(|thread| thread.path());
+    let is_forwarder = |thread: &PathBuf| std::fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.trim_end() == "forwarder");
+    let forwarder = threads.find(is_forwarder).context("the supervisor has no forwarder")?;
+    let table = std::fs::read_to_string(forwarder.join("net/tcp"))?;
     Ok(table
         .lines()
         .filter(|line| line.split_whitespace().nth(2) == Some(&address) && line.split_whitespace().nth(3) == Some("01"))
@@ -139,15 +144,15 @@ fn address_of(master: &str) -> Result<Ipv4Addr> {
 fn watch_through(cluster: &Cluster, master: &str, label: &str) -> Result<Vec<Watching>> {
     let address = address_of(master)?;
     let mut watches = Vec::new();
-    let (watches, _) = until("a watch through the leader", PATIENCE, || {
-        let before = connections_to(address)?;
+    let (watches, _) = until("a watch through the leader", TIMEOUT, || {
+        let before = connections_to(cluster, address)?;
         let watch = Watching::config_maps(&cluster.kubeconfig(), label)?;
-        until("the watch's first list", PATIENCE, || {
+        until("the watch's first list", TIMEOUT, || {
             ensure!(watch.lists() == 1, "{} lists", watch.lists());
             Ok(())
         })?;
         watches.push(watch);
-        let after = connections_to(address)?;
+        let after = connections_to(cluster, address)?;
         ensure!(after > before, "{} watches, none through {master}", watches.len());
         Ok(std::mem::take(&mut watches))
     })?;
@@ -201,7 +206,7 @@ impl Writer {
 
 pub(crate) fn leader_is_killed(world: &mut World, round: u32) -> Result<()> {
     let cluster = &world.cluster;
-    let (leader, _) = until("a leader", PATIENCE, || cluster.leader())?;
+    let (leader, _) = until("a leader", TIMEOUT, || cluster.leader())?;
     let pid = cluster.pid(&leader)?;
     let label = format!("kill-{round}");
     let mut before = Vec::new();
@@ -212,7 +217,7 @@ pub(crate) fn leader_is_killed(world: &mut World, round: u32) -> Result<()> {
     let writer = Writer::start(cluster, &label);
     let more_writes = |count: usize| {
         let from = writer.count();
-        until("further writes", PATIENCE, || {
+        until("further writes", TIMEOUT, || {
             ensure!(writer.count() >= from + count, "{} writes were acknowledged, {from} of them before", writer.count());
             Ok(())
         })
@@ -230,7 +235,7 @@ pub(crate) fn leader_is_killed(world: &mut World, round: u32) -> Result<()> {
     let lost: Vec<&&str> = acknowledged.difference(&stored).collect();
     ensure!(lost.is_empty(), "acknowledged and lost: {lost:?}");
     for watch in &watches {
-        until("every write in the watch", PATIENCE, || {
+        until("every write in the watch", TIMEOUT, || {
             let seen = watch.seen();
             let missing: Vec<&&str> = stored.iter().filter(|name| !seen.contains(**name)).collect();
             ensure!(missing.is_empty(), "not seen: {missing:?}; errors: {:?}", watch.errors());
@@ -241,11 +246,11 @@ pub(crate) fn leader_is_killed(world: &mut World, round: u32) -> Result<()> {
     // masters are not on the way of a request, and names are answered on the nodes
     for (node, before) in NODES.into_iter().zip(before) {
         let traffic = traffic(world)?;
-        traffic.goes_on(cluster, node, ENOUGH, PATIENCE)?;
+        traffic.goes_on(cluster, node, ENOUGH, TIMEOUT)?;
         let after = traffic.counts(cluster, node)?;
         ensure!(after.failed() == before.failed(), "{before:?} became {after:?} on {node}:\n{}", traffic.failures(cluster, node));
     }
-    until("the killed master again", PATIENCE, || {
+    until("the killed master again", TIMEOUT, || {
         let again = cluster.pid(&leader)?;
         ensure!(again != pid, "not yet");
         let status: Value = serde_json::from_str(&succeed(&mut cluster.trierarch(&["raft", "status", "-o", "json"]))?)?;
@@ -260,23 +265,23 @@ pub(crate) fn leader_is_killed(world: &mut World, round: u32) -> Result<()> {
 fn node_is_lost(cluster: &Cluster, traffic: &Traffic) -> Result<()> {
     let before = traffic.counts(cluster, "n1")?;
     succeed(&mut cluster.trierarch(&["node", "stop", "n2"]))?;
-    let (_, took) = until("3 shop pods on n1", PATIENCE, || {
+    let (_, took) = until("3 shop pods on n1", TIMEOUT, || {
         let ready = pods(cluster, "app=shop")?.into_iter().filter(|pod| is_ready(pod) && text(pod, "/spec/nodeName") == "n1").count();
         ensure!(ready == 3, "{ready} are ready on n1:\n{}", cluster.kubectl(&["get", "pods", "-o", "wide"])?);
         Ok(())
     })?;
-    until("the second tier", PATIENCE, || {
+    until("the second tier", TIMEOUT, || {
         let found = pods(cluster, "app=redis")?.into_iter().any(|pod| is_ready(&pod) && text(&pod, "/spec/nodeName") == "n1");
         ensure!(found, "redis is not ready on n1");
         Ok(())
     })?;
     ensure!(took < REPLACEMENT_MAX, "the replacements took {took:.1?}");
     // the dead node's addresses are out of the Service now; a request that was sent there before has to end first
-    traffic.goes_on(cluster, "n1", 2, PATIENCE)?;
+    traffic.goes_on(cluster, "n1", 2, TIMEOUT)?;
     let settled = traffic.counts(cluster, "n1")?;
     let failed = settled.failed() - before.failed();
     println!("     all replicas ran on the other node after {took:.1?} (10 s is the aim); {failed} requests failed meanwhile");
-    traffic.goes_on(cluster, "n1", ENOUGH, PATIENCE)?;
+    traffic.goes_on(cluster, "n1", ENOUGH, TIMEOUT)?;
     let after = traffic.counts(cluster, "n1")?;
     ensure!(after.failed() == settled.failed(), "requests still fail: {settled:?}, then {after:?}:\n{}", traffic.failures(cluster, "n1"));
     let node = cluster.kubectl(&["get", "node", "n2", "--no-headers"])?;
@@ -304,14 +309,14 @@ pub(crate) fn stopped_node_is_replaced(world: &mut World) -> Result<()> {
             "volumes": [{"name": "catalogue", "configMap": {"name": "catalogue"}}, {"name": "memory", "emptyDir": {"medium": "Memory"}}],
         },
     }))?;
-    let (stays, _) = until("the pod that stays", PATIENCE, || ready_pods(cluster, "app=stays", 1))?;
+    let (stays, _) = until("the pod that stays", TIMEOUT, || ready_pods(cluster, "app=stays", 1))?;
     let replaced = node_is_lost(cluster, traffic);
     // whatever happened, the later steps need both nodes
     succeed(&mut cluster.trierarch(&["node", "start", "n2"]))?;
     replaced?;
-    until("n2 Ready", PATIENCE, || two_nodes_are_ready(cluster))?;
-    until("3 shop pods and no other", PATIENCE, || ready_pods(cluster, "app=shop", 3))?;
-    until("the pod that stayed, started again", PATIENCE, || {
+    until("n2 Ready", TIMEOUT, || two_nodes_are_ready(cluster))?;
+    until("3 shop pods and no other", TIMEOUT, || ready_pods(cluster, "app=shop", 3))?;
+    until("the pod that stayed, started again", TIMEOUT, || {
         let again = ready_pods(cluster, "app=stays", 1)?;
         ensure!(text(&again[0], "/metadata/uid") == text(&stays[0], "/metadata/uid"), "it is another pod");
         let restarts = again[0].pointer("/status/containerStatuses/0/restartCount").and_then(Value::as_i64);

@@ -1,5 +1,9 @@
 //! What a new user does, from `up` to `down`, with the real kubectl: each step is a test.
 //!
+//! The steps share one cluster and build on each other: a leader dies *while* clients in pods are served, and a cluster for each step would cost more
+//! than CI has. A failed step does not stop the later ones, so that one broken part hides no other. The counts of the clients in pods say whether pods
+//! kept serving. Times are printed beside their aims, and only what is far beyond an aim fails, because other work shares the machine.
+//!
 //! The steps run in this order on one cluster. A word on the command line chooses steps by a part of their name (`up` and `down` always
 //! run). Settings: `KUBECTL` (the client), `TRIERARCH_BINARY` (the program), `TRIERARCH_KEEP` (leave the cluster up).
 
@@ -24,7 +28,7 @@ const NETWORK: &str = "10.131.77.0";
 const PORT: &str = "16643";
 const NODES: [&str; 2] = ["n1", "n2"];
 /// How long a condition may take on a machine that is busy with other things. What is slower than this is broken.
-const PATIENCE: Duration = Duration::from_secs(180);
+const TIMEOUT: Duration = Duration::from_secs(180);
 
 /// What the steps share.
 struct World {
@@ -56,7 +60,7 @@ fn main() -> ExitCode {
         .step("both_containers_share_volume_and_localhost", |world| shop::containers_share_volume_and_localhost(&world.cluster))
         .step("the_service_reaches_every_replica_from_both_nodes", |world| shop::service_reaches_every_replica(&world.cluster))
         .step("clients_on_both_nodes_begin_to_ask", |world| {
-            world.traffic = Some(Traffic::start(&world.cluster, &NODES, PATIENCE)?);
+            world.traffic = Some(Traffic::start(&world.cluster, &NODES, TIMEOUT)?);
             Ok(())
         })
         .step("exec_carries_streams_and_exit_codes", |world| daily::exec(&world.cluster))

@@ -8,7 +8,7 @@ use serde_json::Value;
 use trierarch_integration::cluster::{Cluster, succeed};
 use trierarch_integration::wait::until;
 
-use crate::{NODES, PATIENCE};
+use crate::{NODES, TIMEOUT};
 
 pub(crate) fn folder() -> PathBuf {
     // asked when it runs: a target directory may be shared with another checkout
@@ -58,7 +58,7 @@ pub(crate) fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
 
 /// The name of a pod of these that is ready.
 pub(crate) fn one_of(cluster: &Cluster, selector: &str) -> Result<String> {
-    let (name, _) = until("a ready pod", PATIENCE, || {
+    let (name, _) = until("a ready pod", TIMEOUT, || {
         let pods = pods(cluster, selector)?;
         let ready = pods.iter().find(|pod| is_ready(pod)).with_context(|| format!("no pod {selector} is ready"))?;
         Ok(text(ready, "/metadata/name").to_owned())
@@ -71,9 +71,9 @@ pub(crate) fn runs_on_both_nodes(cluster: &Cluster) -> Result<()> {
     // a second time changes nothing
     let again = cluster.apply(&folder())?;
     ensure!(again.lines().count() >= 5 && again.lines().all(|line| line.ends_with("unchanged")), "{again}");
-    let (ready, took) = until("3 shop pods", PATIENCE, || ready_pods(cluster, "app=shop", 3))?;
+    let (ready, took) = until("3 shop pods", TIMEOUT, || ready_pods(cluster, "app=shop", 3))?;
     println!("     3 replicas were ready {took:.1?} after apply");
-    until("the redis pod", PATIENCE, || ready_pods(cluster, "app=redis", 1))?;
+    until("the redis pod", TIMEOUT, || ready_pods(cluster, "app=redis", 1))?;
     let nodes: BTreeSet<&str> = ready.iter().map(|pod| text(pod, "/spec/nodeName")).collect();
     let addresses: BTreeSet<&str> = ready.iter().map(|pod| text(pod, "/status/podIP")).collect();
     ensure!(nodes.iter().eq(&NODES), "the pods run on {nodes:?}");
@@ -84,7 +84,7 @@ pub(crate) fn runs_on_both_nodes(cluster: &Cluster) -> Result<()> {
 pub(crate) fn containers_share_volume_and_localhost(cluster: &Cluster) -> Result<()> {
     let pod = one_of(cluster, "app=shop")?;
     // written by one container, which asked the other by localhost, and read in the other
-    let (stats, _) = until("the side container's report", PATIENCE, || {
+    let (stats, _) = until("the side container's report", TIMEOUT, || {
         let stats = cluster.kubectl(&["exec", &pod, "-c", "web", "--", "cat", "/var/shop/stats"])?;
         ensure!(stats.contains("web ok"), "{stats}");
         Ok(stats)
@@ -106,7 +106,7 @@ pub(crate) fn service_reaches_every_replica(cluster: &Cluster) -> Result<()> {
         let from =
             pods.iter().find(|pod| text(pod, "/spec/nodeName") == node).map(|pod| text(pod, "/metadata/name")).context("no pod there")?;
         let mut seen = BTreeSet::new();
-        until("an answer from every replica", PATIENCE, || {
+        until("an answer from every replica", TIMEOUT, || {
             let answer = ask(cluster, from, "/cgi-bin/shop")?;
             let first = answer.lines().next().unwrap_or_default();
             seen.insert(first.strip_prefix("shop ").unwrap_or_default().to_owned());

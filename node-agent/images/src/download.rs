@@ -1,18 +1,21 @@
 //! One blob from a registry into the store, resumed where an earlier attempt broke off, fetched once however many want it.
 
-use std::fs::File;
+use std::collections::HashMap;
+use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use futures::StreamExt;
 use oci_client::errors::OciDistributionError;
+use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncWriteExt;
 
 use crate::digest::Digest;
-use crate::error::{IoContext, StoreError};
-use crate::fetch::Source;
+use crate::error::{IoContext, StoreError, chain, if_there};
+use crate::fetch::Remote;
 use crate::lease::Lease;
 use crate::progress::{Event, Progress};
 use crate::remote::{Failure, classify};
@@ -47,6 +50,59 @@ impl DownloadError {
     }
 }
 
+/// The files of blobs that one pull is fetching. Each is held here, too, with its lock: of a download that was cancelled nobody else takes the file
+/// before it is removed.
+#[derive(Clone, Default)]
+pub(crate) struct Unfinished(Arc<Mutex<Files>>);
+
+#[derive(Default)]
+struct Files {
+    held: HashMap<PathBuf, File>,
+    given_up: bool,
+}
+
+impl Unfinished {
+    fn hold(&self, path: &Path, file: &File) -> Result<(), StoreError> {
+        let same = file.try_clone().during("hold", path)?;
+        let mut files = self.0.lock();
+        files.held.insert(path.to_owned(), same);
+        if files.given_up { files.remove() } else { Ok(()) }
+    }
+
+    fn let_go(&self, path: &Path) {
+        self.0.lock().held.remove(path);
+    }
+
+    /// Removes what has arrived of all that are still held, or will be: some may just be opened.
+    ///
+    /// # Errors
+    /// The file system refused.
+    pub(crate) fn give_up(&self) -> Result<(), StoreError> {
+        let mut files = self.0.lock();
+        files.given_up = true;
+        files.remove()
+    }
+}
+
+impl Files {
+    fn remove(&mut self) -> Result<(), StoreError> {
+        self.held.drain().try_for_each(|(path, _locked)| remove(&path))
+    }
+}
+
+fn remove(path: &Path) -> Result<(), StoreError> {
+    if_there(fs::remove_file(path).during("remove", path)).map(drop)
+}
+
+/// How blobs come from a registry into a store.
+pub(crate) struct Download<'a> {
+    pub(crate) store: &'a Store,
+    pub(crate) lease: &'a Lease,
+    pub(crate) unfinished: &'a Unfinished,
+    pub(crate) source: &'a Remote,
+    pub(crate) progress: &'a Progress,
+}
+
 /// What is there of a blob, locked.
 struct Partial {
     file: File,
@@ -55,72 +111,73 @@ struct Partial {
     bytes: u64,
 }
 
-/// Fetches a blob; nothing to do if another process finishes it first.
-pub(crate) async fn download(
-    store: &Store,
-    lease: &Lease,
-    source: &Source,
-    digest: &Digest,
-    size: u64,
-    progress: &Progress,
-) -> Result<(), DownloadError> {
-    let (owner, wanted) = (store.clone(), digest.clone());
-    let partial = tokio::task::spawn_blocking(move || open_partial(&owner, &wanted, size)).await??;
-    let Some(partial) = partial else {
-        progress.report(Event::BlobPresent { digest: digest.clone(), bytes: size });
-        return Ok(());
-    };
-    let Partial { file, path, mut hasher, mut bytes } = partial;
-    let mut file = tokio::fs::File::from_std(file);
-    if bytes < size || size == 0 {
-        let mut room = Room::at(&store.path("ingest"));
-        room.fits(size - bytes).during("write", &path)?;
-        let answer = source.blob(digest, bytes).await?;
-        if !answer.partial || bytes == 0 {
-            file.set_len(0).await.during("truncate", &path)?;
-            file.seek_to_start().await.during("seek", &path)?;
-            (hasher, bytes) = (Sha256::new(), 0);
+impl Download<'_> {
+    /// Fetches a blob; nothing to do if another process finishes it first.
+    pub(crate) async fn blob(&self, digest: &Digest, size: u64) -> Result<(), DownloadError> {
+        let (store, wanted, unfinished) = (self.store.clone(), digest.clone(), self.unfinished.clone());
+        let partial = tokio::task::spawn_blocking(move || open_partial(&store, &wanted, size, &unfinished)).await??;
+        let Some(partial) = partial else {
+            self.progress.report(Event::BlobPresent { digest: digest.clone(), bytes: size });
+            return Ok(());
+        };
+        let path = partial.path.clone();
+        let outcome = self.receive(partial, digest, size).await;
+        // Of a broken connection, what has arrived is kept for the next attempt. Otherwise nothing of it can be used: its room is free again.
+        if let Err(DownloadError::WrongContent { .. } | DownloadError::TooLong { .. } | DownloadError::Store(_)) = &outcome
+            && let Err(error) = remove(&path)
+        {
+            tracing::warn!(image = %digest, error = chain(&error), "Could not remove what was fetched of a blob");
         }
-        let mut body = answer.stream;
-        let mut reported = bytes;
-        while let Some(piece) = body.next().await {
-            let piece = match piece {
-                Ok(piece) => piece,
-                Err(source) => {
-                    // What has arrived is kept for the next attempt.
-                    file.flush().await.during("write", &path)?;
-                    return Err(DownloadError::Broken { bytes_done: bytes, bytes_total: size, source });
-                }
-            };
-            bytes += piece.len() as u64;
-            let outcome = match bytes > size {
-                true => Err(DownloadError::TooLong { bytes_total: size }),
-                false => write(&mut file, &piece, &mut room).await.during("write", &path).map_err(DownloadError::Store),
-            };
-            if let Err(error) = outcome {
-                // Nothing of it can be used: its room is free again.
+        self.unfinished.let_go(&path);
+        outcome
+    }
+
+    async fn receive(&self, partial: Partial, digest: &Digest, size: u64) -> Result<(), DownloadError> {
+        let Partial { file, path, mut hasher, mut bytes } = partial;
+        let mut file = tokio::fs::File::from_std(file);
+        if bytes < size || size == 0 {
+            let mut room = Room::at(&self.store.path("ingest"));
+            room.fits(size - bytes).during("write", &path)?;
+            let answer = self.source.blob(digest, bytes).await?;
+            if !answer.partial || bytes == 0 {
                 file.set_len(0).await.during("truncate", &path)?;
-                return Err(error);
+                file.seek_to_start().await.during("seek", &path)?;
+                (hasher, bytes) = (Sha256::new(), 0);
             }
-            hasher.update(&piece);
-            if bytes - reported >= REPORT_EVERY_BYTES {
-                reported = bytes;
-                progress.report(Event::Blob { digest: digest.clone(), bytes_done: bytes, bytes_total: size });
+            let mut body = answer.stream;
+            let mut reported = bytes;
+            while let Some(piece) = body.next().await {
+                let piece = match piece {
+                    Ok(piece) => piece,
+                    Err(source) => {
+                        file.flush().await.during("write", &path)?;
+                        return Err(DownloadError::Broken { bytes_done: bytes, bytes_total: size, source });
+                    }
+                };
+                bytes += piece.len() as u64;
+                if bytes > size {
+                    return Err(DownloadError::TooLong { bytes_total: size });
+                }
+                write(&mut file, &piece, &mut room).await.during("write", &path)?;
+                hasher.update(&piece);
+                if bytes - reported >= REPORT_EVERY_BYTES {
+                    reported = bytes;
+                    self.progress.report(Event::Blob { digest: digest.clone(), bytes_done: bytes, bytes_total: size });
+                }
             }
+            file.flush().await.during("write", &path)?;
         }
-        file.flush().await.during("write", &path)?;
+        let found = Digest::from_hasher(hasher);
+        let file = file.into_std().await;
+        if found != *digest {
+            return Err(DownloadError::WrongContent { found });
+        }
+        let synced = path.clone();
+        tokio::task::spawn_blocking(move || file.sync_all().during("sync", &synced).map(|()| file)).await??;
+        self.store.adopt(&path, digest, self.lease)?;
+        self.progress.report(Event::Blob { digest: digest.clone(), bytes_done: bytes, bytes_total: size });
+        Ok(())
     }
-    let found = Digest::from_hasher(hasher);
-    let file = file.into_std().await;
-    if found != *digest {
-        file.set_len(0).during("truncate", &path)?;
-        return Err(DownloadError::WrongContent { found });
-    }
-    let synced = path.clone();
-    tokio::task::spawn_blocking(move || file.sync_all().during("sync", &synced).map(|()| file)).await??;
-    store.adopt(&path, digest, lease)?;
-    progress.report(Event::Blob { digest: digest.clone(), bytes_done: bytes, bytes_total: size });
-    Ok(())
 }
 
 async fn write(file: &mut tokio::fs::File, piece: &[u8], room: &mut Room) -> io::Result<()> {
@@ -129,7 +186,7 @@ async fn write(file: &mut tokio::fs::File, piece: &[u8], room: &mut Room) -> io:
 }
 
 /// Opens and locks the unfinished file, waiting for another holder. `None` if the blob is complete then.
-fn open_partial(store: &Store, digest: &Digest, size: u64) -> Result<Option<Partial>, StoreError> {
+fn open_partial(store: &Store, digest: &Digest, size: u64, unfinished: &Unfinished) -> Result<Option<Partial>, StoreError> {
     let path = store.path("ingest").join(format!("{}.partial", digest.hex()));
     loop {
         let mut file = File::options().create(true).truncate(false).read(true).write(true).open(&path).during("create", &path)?;
@@ -141,6 +198,7 @@ fn open_partial(store: &Store, digest: &Digest, size: u64) -> Result<Option<Part
         if !still_there(&file, &path) {
             continue;
         }
+        unfinished.hold(&path, &file)?;
         let mut hasher = Sha256::new();
         let mut buffer = vec![0; 1 << 18];
         let mut bytes = 0;

@@ -1,5 +1,6 @@
 //! Reading from a registry. Whoever names an image chooses the registry, so nothing of an answer is believed: what goes into memory has a
-//! limit, and the rest is a stream. (The client library, which pushes, takes whole answers into memory, however long they are.)
+//! limit, and the rest is a stream. (The client library takes whole answers into memory, however long they are: only its errors and its spelling
+//! of names are used.)
 
 use std::io;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use http::StatusCode;
 use http::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, RANGE, WWW_AUTHENTICATE};
 use http_auth::parser::ChallengeParser;
 use oci_client::errors::{OciDistributionError, OciEnvelope};
-use reqwest::Response;
+use reqwest::{RequestBuilder, Response, Url};
 
 use crate::MANIFEST_BYTES_MAX;
 use crate::credentials::Auth;
@@ -28,14 +29,22 @@ const REFUSAL_BYTES_MAX: u64 = 64 << 10;
 const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.docker.distribution.manifest.list.v2+json, \
                               application/vnd.oci.image.manifest.v1+json, application/vnd.docker.distribution.manifest.v2+json";
 
-type Error = OciDistributionError;
+pub(crate) type Error = OciDistributionError;
+
+/// What a repository is reached for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Pull,
+    Push,
+}
 
 /// A repository of a registry.
-pub(crate) struct Source {
+pub(crate) struct Remote {
     http: reqwest::Client,
     scheme: &'static str,
     image: oci_client::Reference,
     auth: Auth,
+    purpose: Purpose,
     /// What requests are sent with, once the registry has said what it wants.
     authorization: tokio::sync::Mutex<Option<Option<HeaderValue>>>,
 }
@@ -47,20 +56,19 @@ pub(crate) struct BlobBody {
     pub(crate) stream: BoxStream<'static, io::Result<Bytes>>,
 }
 
-impl Source {
-    pub(crate) fn new(http: reqwest::Client, https: bool, image: oci_client::Reference, auth: Auth) -> Self {
+impl Remote {
+    pub(crate) fn new(http: reqwest::Client, https: bool, image: oci_client::Reference, auth: Auth, purpose: Purpose) -> Self {
         let scheme = if https { "https" } else { "http" };
         let known = match &auth {
             Auth::Bearer(token) => Some(secret(&format!("Bearer {token}"))),
             Auth::Anonymous | Auth::Basic { .. } => None,
         };
-        Self { http, scheme, image, auth, authorization: tokio::sync::Mutex::new(known) }
+        Self { http, scheme, image, auth, purpose, authorization: tokio::sync::Mutex::new(known) }
     }
 
     /// The bytes of the manifest or index that the name points at, or of one with a digest, which is checked.
     pub(crate) async fn manifest(&self, digest: Option<&Digest>) -> Result<Vec<u8>, Error> {
-        let named = self.image.digest().or(self.image.tag()).unwrap_or(crate::DEFAULT_TAG);
-        let selector = digest.map_or(named, Digest::as_str);
+        let selector = self.selector(digest);
         let accept = HeaderValue::from_static(MANIFEST_TYPES);
         let answer = self.get(&format!("manifests/{selector}"), &[(ACCEPT, accept)], Some(SMALL_ANSWER_WITHIN)).await?;
         let bytes = read(answer, MANIFEST_BYTES_MAX)
@@ -84,28 +92,47 @@ impl Source {
     }
 
     async fn get(&self, path: &str, headers: &[(HeaderName, HeaderValue)], within: Option<Duration>) -> Result<Response, Error> {
-        let namespace = self.image.namespace().map(|host| format!("?ns={host}")).unwrap_or_default();
-        let url = format!("{}/{}/{path}{namespace}", self.base(), self.image.repository());
-        let mut challenge = None;
-        loop {
-            let authorization = self.authorization(challenge.as_ref()).await?;
-            let mut request = self.http.get(&url);
-            for (name, value) in headers.iter().cloned().chain(authorization.map(|value| (AUTHORIZATION, value))) {
-                request = request.header(name, value);
-            }
-            if let Some(within) = within {
-                request = request.timeout(within);
-            }
-            let answer = request.send().await?;
-            match answer.status() {
-                StatusCode::OK | StatusCode::PARTIAL_CONTENT => return Ok(answer),
-                // The token has expired, or is wanted for this repository only.
-                StatusCode::UNAUTHORIZED if challenge.is_none() && answer.headers().contains_key(WWW_AUTHENTICATE) => {
-                    challenge = Some(answer.headers().clone());
-                }
-                _ => return Err(refusal(answer, &url).await),
-            }
+        let url = self.url(path);
+        let request = |http: &reqwest::Client| {
+            let request = headers.iter().cloned().fold(http.get(&url), |request, (name, value)| request.header(name, value));
+            Ok(within.into_iter().fold(request, RequestBuilder::timeout))
+        };
+        let answer = self.send(request).await?;
+        match answer.status() {
+            StatusCode::OK | StatusCode::PARTIAL_CONTENT => Ok(answer),
+            _ => Err(refusal(answer, &url).await),
         }
+    }
+
+    /// The answer to a request, which is sent with what the registry wants to see, and made once more when that has changed.
+    pub(crate) async fn send(&self, make: impl Fn(&reqwest::Client) -> Result<RequestBuilder, Error>) -> Result<Response, Error> {
+        let mut challenge: Option<HeaderMap> = None;
+        loop {
+            let mut request = make(&self.http)?.build()?;
+            // A registry may name other places, for uploads: they are not told who we are.
+            let is_own = Url::parse(&self.base()).is_ok_and(|own| own.origin() == request.url().origin());
+            if is_own && let Some(authorization) = self.authorization(challenge.as_ref()).await? {
+                request.headers_mut().insert(AUTHORIZATION, authorization);
+            }
+            let answer = self.http.execute(request).await?;
+            // The token has expired, or is wanted for this repository only.
+            let asks = answer.status() == StatusCode::UNAUTHORIZED && answer.headers().contains_key(WWW_AUTHENTICATE);
+            if !asks || !is_own || challenge.is_some() {
+                return Ok(answer);
+            }
+            challenge = Some(answer.headers().clone());
+        }
+    }
+
+    /// How the registry is asked for a manifest: the one with this digest, or the one that the name points at.
+    pub(crate) fn selector<'a>(&'a self, digest: Option<&'a Digest>) -> &'a str {
+        digest.map(Digest::as_str).or(self.image.digest()).or(self.image.tag()).unwrap_or(crate::DEFAULT_TAG)
+    }
+
+    /// The address of something in the repository.
+    pub(crate) fn url(&self, path: &str) -> String {
+        let namespace = self.image.namespace().map(|host| format!("?ns={host}")).unwrap_or_default();
+        format!("{}/{}/{path}{namespace}", self.base(), self.image.repository())
     }
 
     fn base(&self) -> String {
@@ -137,7 +164,8 @@ impl Source {
         let Some((realm, service)) = bearer_challenge(&text) else {
             return Ok(if text.is_empty() { None } else { self.basic() });
         };
-        let mut query = vec![("scope", format!("repository:{}:pull", self.image.repository()))];
+        let actions = if self.purpose == Purpose::Push { "pull,push" } else { "pull" };
+        let mut query = vec![("scope", format!("repository:{}:{actions}", self.image.repository()))];
         query.extend(service.map(|service| ("service", service)));
         let mut request = self.http.get(&realm).query(&query).timeout(SMALL_ANSWER_WITHIN);
         if let Some(basic) = self.basic() {
@@ -184,8 +212,8 @@ async fn read_start(mut answer: Response, bytes_max: u64) -> Vec<u8> {
     bytes
 }
 
-/// Why a registry did not answer as it was asked to.
-async fn refusal(answer: Response, url: &str) -> Error {
+/// Why a registry did not do as it was asked to.
+pub(crate) async fn refusal(answer: Response, url: &str) -> Error {
     let (status, url) = (answer.status(), url.to_owned());
     if status == StatusCode::UNAUTHORIZED {
         return Error::UnauthorizedError { url };

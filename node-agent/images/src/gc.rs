@@ -1,16 +1,18 @@
 //! Garbage collection: what no name, pin or lease leads to is removed. A master's registry keeps manifests without names, too: whoever has pushed
 //! one may ask for it by its digest.
+//!
+//! A file that cannot be read (too many are open, the disk fails) ends it: what that file leads to may be in use.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use trierarch_runtime::trees;
 
 use crate::digest::Digest;
-use crate::error::{IoContext, StoreError};
+use crate::error::{IoContext, StoreError, if_there};
 use crate::image::{chain_digests, is_index, media_type_of};
 use crate::lease::{Guard, file_names};
 use crate::store::Store;
@@ -90,9 +92,27 @@ impl Store {
 
     /// Every manifest and index that is here.
     pub(crate) fn manifests(&self) -> Result<Vec<Digest>, StoreError> {
-        let names = file_names(&self.path("blobs/sha256"))?;
-        let all = names.iter().filter_map(|name| Digest::from_hex(name).ok());
-        Ok(all.filter(|digest| is_manifest(&self.blob_path(digest)).unwrap_or(false)).collect())
+        let mut manifests = Vec::new();
+        for digest in file_names(&self.path("blobs/sha256"))?.iter().filter_map(|name| Digest::from_hex(name).ok()) {
+            if self.json(&digest, crate::MANIFEST_BYTES_MAX)?.is_some_and(|bytes| is_manifest(&bytes)) {
+                manifests.push(digest);
+            }
+        }
+        Ok(manifests)
+    }
+
+    /// A blob that may be JSON and has no more bytes than this; `None` of others, and if it is not here. Layers are no JSON.
+    fn json(&self, digest: &Digest, bytes_max: u64) -> Result<Option<Vec<u8>>, StoreError> {
+        let path = self.blob_path(digest);
+        let Some(mut file) = if_there(File::open(&path).during("open", &path))? else { return Ok(None) };
+        let mut bytes = vec![0];
+        let small = file.metadata().during("read", &path)?.len() <= bytes_max;
+        let begins = small && file.read(&mut bytes).during("read", &path)? > 0 && matches!(bytes[0], b'{' | b' ' | b'\t' | b'\r' | b'\n');
+        if !begins {
+            return Ok(None);
+        }
+        file.read_to_end(&mut bytes).during("read", &path)?;
+        Ok(Some(bytes))
     }
 
     /// What can be reached, from these manifests, too.
@@ -104,8 +124,13 @@ impl Store {
         now: SystemTime,
     ) -> Result<Live, StoreError> {
         let mut live = Live::default();
-        roots.extend(self.names()?.into_iter().map(|record| record.digest));
-        roots.extend(self.claims()?.into_iter().filter_map(|claim| claim.digest));
+        let (names, claims) = (self.name_records()?, self.claim_records()?);
+        if names.damaged || claims.damaged {
+            // Nobody knows what they led to: it may be any.
+            roots.extend(self.manifests()?);
+        }
+        roots.extend(names.readable.into_iter().map(|record| record.digest));
+        roots.extend(claims.readable.into_iter().filter_map(|claim| claim.digest));
         roots.extend(self.pins()?.into_iter().map(|pin| pin.manifest));
         roots.extend(leased.iter().filter_map(|name| name.parse().ok()));
         roots.extend(self.fresh_uploads(now)?);
@@ -114,7 +139,7 @@ impl Store {
         live.chains.extend(cached_chains);
         while let Some(root) = roots.pop() {
             if live.blobs.insert(root.hex().to_owned()) {
-                roots.extend(self.children(&root, &mut live));
+                roots.extend(self.children(&root, &mut live)?);
                 roots.extend(self.referrers(&root)?);
             }
         }
@@ -122,23 +147,17 @@ impl Store {
     }
 
     /// What a blob names, if it is a manifest or an index; the chains of a manifest's layers live, too.
-    fn children(&self, digest: &Digest, live: &mut Live) -> Vec<Digest> {
-        let small = |path: &Path, bytes_max| match fs::metadata(path) {
-            Ok(meta) if meta.len() <= bytes_max => fs::read(path).ok(),
-            _ => None,
-        };
-        // Layers are large and never JSON; a manifest is limited by the specification.
-        let bytes = small(&self.blob_path(digest), crate::MANIFEST_BYTES_MAX).filter(|bytes| bytes.first() == Some(&b'{'));
-        let Some(bytes) = bytes else { return Vec::new() };
-        let Ok(value) = serde_json::from_slice::<serde_json::Value>(&bytes) else { return Vec::new() };
+    fn children(&self, digest: &Digest, live: &mut Live) -> Result<Vec<Digest>, StoreError> {
+        let Some(bytes) = self.json(digest, crate::MANIFEST_BYTES_MAX)? else { return Ok(Vec::new()) };
+        let Ok(value) = serde_json::from_slice::<serde_json::Value>(&bytes) else { return Ok(Vec::new()) };
         if media_type_of(&bytes, digest).is_ok_and(|media_type| !is_index(&media_type))
             && let Some(config) =
                 value.pointer("/config/digest").and_then(|text| text.as_str()).and_then(|text| text.parse::<Digest>().ok())
-            && let Some(config) = small(&self.blob_path(&config), crate::CONFIG_BYTES_MAX)
+            && let Some(config) = self.json(&config, crate::CONFIG_BYTES_MAX)?
         {
             live.chains.extend(chain_digests(&config).iter().map(|chain| chain.hex().to_owned()));
         }
-        child_digests(&value)
+        Ok(child_digests(&value))
     }
 
     fn collect_blobs(&self, live: &Live, collected: &mut Collected) -> Result<(), StoreError> {
@@ -227,15 +246,9 @@ impl Store {
     }
 }
 
-/// Manifests have a version, configurations have none; nothing else that is small begins like JSON.
-fn is_manifest(path: &Path) -> io::Result<bool> {
-    let mut file = File::open(path)?;
-    let mut first = [0];
-    if file.metadata()?.len() > crate::MANIFEST_BYTES_MAX || file.read(&mut first)? == 0 || first != *b"{" {
-        return Ok(false);
-    }
-    let value: serde_json::Value = serde_json::from_slice(&fs::read(path)?)?;
-    Ok(value.get("schemaVersion").is_some())
+/// Manifests have a version, configurations have none.
+fn is_manifest(bytes: &[u8]) -> bool {
+    serde_json::from_slice::<serde_json::Value>(bytes).is_ok_and(|value| value.get("schemaVersion").is_some())
 }
 
 /// What a manifest or index names: configuration, layers, manifests, blobs.

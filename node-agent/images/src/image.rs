@@ -8,13 +8,13 @@ use std::time::SystemTime;
 use oci_spec::image::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest};
 use serde::{Deserialize, Serialize};
 
-use crate::LAYERS_MAX;
 use crate::digest::Digest;
 use crate::error::{IoContext, StoreError};
-use crate::lease::{Lease, file_names};
+use crate::lease::Lease;
 use crate::platform::Platform;
 use crate::reference::Reference;
-use crate::store::Store;
+use crate::store::{Records, Store, record, records};
+use crate::{LAYERS_MAX, clock};
 
 /// An image that can run on this machine, as the store holds it.
 #[derive(Clone, Debug)]
@@ -172,15 +172,13 @@ impl Store {
     /// # Errors
     /// The file system refused.
     pub fn names(&self) -> Result<Vec<NameRecord>, StoreError> {
-        let directory = self.path("names");
-        let mut records = Vec::new();
-        for name in file_names(&directory)? {
-            if let Some(record) = self.read_name(&directory.join(name)) {
-                records.push(record);
-            }
-        }
-        records.sort_by(|a: &NameRecord, b| a.name.cmp(&b.name));
-        Ok(records)
+        let mut names = self.name_records()?.readable;
+        names.sort_by(|a, b| a.name.cmp(&b.name));
+        Ok(names)
+    }
+
+    pub(crate) fn name_records(&self) -> Result<Records<NameRecord>, StoreError> {
+        records(&self.path("names"))
     }
 
     /// What this exact name points at.
@@ -188,7 +186,7 @@ impl Store {
     /// # Errors
     /// The file system refused.
     pub fn name(&self, name: &Reference) -> Result<Option<NameRecord>, StoreError> {
-        Ok(self.read_name(&self.name_path(name)))
+        record(&self.name_path(name))
     }
 
     /// Makes a name point at a stored manifest or index. A name with tag and digest becomes two names.
@@ -207,13 +205,13 @@ impl Store {
         Ok(record)
     }
 
-    /// Gives an image one more name.
+    /// Gives an image one more name, and claims it.
     ///
     /// # Errors
     /// The file system refused.
     pub fn tag(&self, image: &Image, name: &Reference) -> Result<(), StoreError> {
         let lease = self.lease()?;
-        self.set_name(name, &image.target, &lease).map(drop)
+        self.set_and_claim(name, &image.target, &lease).map(drop)
     }
 
     /// Takes one name away. The content goes with the last name, at the next `gc`.
@@ -233,12 +231,13 @@ impl Store {
         Ok(found)
     }
 
-    /// Takes names away: that one if `text` is a name with others beside it, all of the image's if it is an ID or the only name. `None` if
-    /// there is no such image. Call `gc` afterwards to free the space.
+    /// Takes names away, and claims that: the one if `text` is a name with others beside it, all of the image's if it is an ID or the only name.
+    /// `None` if there is no such image. Call `gc` afterwards to free the space.
     ///
     /// # Errors
     /// As `find`; or the file system refused.
     pub fn remove(&self, text: &str) -> Result<Option<Removed>, StoreError> {
+        let alone = self.lock_names()?;
         let Some(image) = self.find(text)? else { return Ok(None) };
         let named = Reference::parse(text).ok().filter(|name| image.names.contains(name));
         let doomed: Vec<Reference> = match named {
@@ -247,11 +246,16 @@ impl Store {
         };
         let whole = doomed.len() > 1 || image.names.len() + image.digests.len() == doomed.len();
         let mut removed = Removed::default();
+        let mut changed = BTreeSet::new();
         for name in doomed {
             if self.untag(&name)? {
                 removed.untagged.push(name.to_string());
+                // An image without a name may be asked for by its digest no more.
+                changed.extend(whole.then(|| name.with_digest(image.target.clone())));
+                changed.insert(name);
             }
         }
+        changed.iter().try_for_each(|name| self.note(&alone, name, clock::now()))?;
         if whole {
             let used = self.pins()?.iter().any(|pin| pin.manifest == image.manifest);
             if used { removed.in_use.push(image.target) } else { removed.deleted.push(image.target) }
@@ -363,13 +367,6 @@ impl Store {
         image.digests = digests.into_iter().collect();
         image.last_used = fs::metadata(self.path("used").join(image.manifest.hex())).and_then(|meta| meta.modified()).ok();
         Ok(image)
-    }
-
-    fn read_name(&self, path: &std::path::Path) -> Option<NameRecord> {
-        let bytes = fs::read(path).ok()?;
-        serde_json::from_slice(&bytes)
-            .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "Left an unreadable image name out"))
-            .ok()
     }
 
     pub(crate) fn name_path(&self, name: &Reference) -> std::path::PathBuf {

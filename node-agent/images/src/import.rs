@@ -119,7 +119,7 @@ fn import_leased(
     }
     for image in &found {
         for name in &image.names {
-            store.set_name(name, &image.target, lease)?;
+            store.set_and_claim(name, &image.target, lease)?;
         }
         let names = image.names.iter().map(Reference::to_string).collect();
         progress.report(Event::Done { digest: image.target.clone(), names });

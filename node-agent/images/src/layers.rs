@@ -17,7 +17,7 @@ use crate::error::{IoContext, StoreError};
 use crate::image::{Image, Layer};
 use crate::lease::Lease;
 use crate::progress::{Event, Progress};
-use crate::store::{Store, sync_parent};
+use crate::store::{Store, record, sync_parent};
 use crate::{bounds, compression, unpack};
 
 /// The lower directories of an overlay, ready to be mounted.
@@ -94,14 +94,8 @@ impl Store {
 
     /// The record of an extracted chain.
     pub(crate) fn chain(&self, chain: &Digest) -> Result<Option<ChainRecord>, StoreError> {
-        let path = self.chain_path(chain);
-        match fs::read(&path) {
-            Ok(bytes) => {
-                Ok(serde_json::from_slice::<ChainRecord>(&bytes).ok().filter(|record| self.path("layers").join(&record.id).is_dir()))
-            }
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).during("read", &path),
-        }
+        let found: Option<ChainRecord> = record(&self.chain_path(chain))?;
+        Ok(found.filter(|record| self.path("layers").join(&record.id).is_dir()))
     }
 
     /// Makes a new directory below `layers/` that the lease keeps.

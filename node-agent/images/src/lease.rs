@@ -8,8 +8,8 @@ use std::path::PathBuf;
 use parking_lot::Mutex;
 
 use crate::digest::Digest;
-use crate::error::{IoContext, StoreError};
-use crate::store::Store;
+use crate::error::{IoContext, StoreError, if_there};
+use crate::store::{Store, contents};
 
 /// Names blobs and layers that a running operation needs. The file is locked as long as this value lives; when a process dies, the lock
 /// goes with it and the lease counts no more.
@@ -120,8 +120,9 @@ impl Store {
         for owner in file_names(&directory)? {
             let directory = directory.join(&owner);
             for id in file_names(&directory)? {
-                let Ok(text) = fs::read_to_string(directory.join(&id)) else { continue };
-                if let Ok(manifest) = text.trim().parse() {
+                let Some(text) = contents(&directory.join(&id))? else { continue };
+                // A power cut may have emptied it; no container has survived that.
+                if let Ok(manifest) = String::from_utf8_lossy(&text).trim().parse() {
                     pins.insert((owner.clone(), id.clone()), Pin { owner: owner.clone(), id, manifest });
                 }
             }
@@ -135,7 +136,7 @@ impl Store {
         let directory = self.path("leases");
         for name in file_names(&directory)? {
             let path = directory.join(name);
-            let Ok(mut file) = File::open(&path) else { continue };
+            let Some(mut file) = if_there(File::open(&path).during("open", &path))? else { continue };
             match file.try_lock() {
                 // its holder may be removing it at this very moment
                 Ok(()) => match fs::remove_file(&path) {

@@ -23,6 +23,7 @@ mod layers;
 mod lease;
 mod platform;
 mod progress;
+mod proxies;
 mod pull;
 mod push;
 mod reference;
@@ -30,6 +31,7 @@ mod referrers;
 pub mod registry;
 mod remote;
 mod room;
+mod send;
 mod store;
 #[cfg(test)]
 mod testing;

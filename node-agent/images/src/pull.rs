@@ -9,9 +9,9 @@ use futures::{TryStreamExt, stream};
 use oci_spec::image::{ImageIndex, ImageManifest};
 
 use crate::digest::Digest;
-use crate::download::{DownloadError, download};
+use crate::download::{Download, DownloadError, Unfinished};
 use crate::error::{StoreError, chain};
-use crate::fetch::Source;
+use crate::fetch::{Purpose, Remote};
 use crate::image::{Image, descriptor_digest, is_index, media_type_of};
 use crate::lease::Lease;
 use crate::platform::Platform;
@@ -82,14 +82,16 @@ const ATTEMPTS_MAX: u32 = 5;
 /// See the variants. Whether to try again is the caller's choice; a connection that broke has been retried already.
 pub async fn pull(store: &Store, reference: &Reference, options: &RegistryOptions, progress: Progress) -> Result<Image, PullError> {
     let lease = Arc::new(blocking(store, reference, |store| store.lease()).await?);
-    let outcome = Pull { store, reference, progress, lease: Arc::clone(&lease) }.whole(options).await;
+    let unfinished = Unfinished::default();
+    let outcome = Pull { store, reference, progress, lease: Arc::clone(&lease), unfinished: unfinished.clone() }.whole(options).await;
     if let Err(error) = &outcome {
         let written = lease.written();
         drop(lease);
-        // What cannot be used gives its room back; of what only broke off, the next attempt needs the rest.
+        // What cannot be used gives its room back. Of what only broke off, the next attempt needs the rest: it goes on where this one has stopped,
+        // within blobs that have arrived in part, too.
         let for_good = matches!(error, PullError::Store { .. });
         let cleared = blocking(store, reference, move |store| match for_good {
-            true => store.take_back(&written, clock::now()),
+            true => unfinished.give_up().and(store.take_back(&written, clock::now())),
             false => written.iter().try_for_each(|digest| mark_fresh(store, digest)),
         });
         if let Err(error) = cleared.await {
@@ -104,6 +106,7 @@ struct Pull<'a> {
     reference: &'a Reference,
     progress: Progress,
     lease: Arc<Lease>,
+    unfinished: Unfinished,
 }
 
 impl Pull<'_> {
@@ -134,12 +137,12 @@ impl Pull<'_> {
     }
 
     /// The first registry that knows the name, what the name points at there, and its bytes.
-    async fn resolve(&self, options: &RegistryOptions) -> Result<(Source, Digest, Vec<u8>), PullError> {
+    async fn resolve(&self, options: &RegistryOptions) -> Result<(Remote, Digest, Vec<u8>), PullError> {
         let name = self.reference.to_string();
         let mut refusal = PullError::NotFound { name: name.clone() };
         for endpoint in endpoints(self.reference, options) {
             self.progress.report(Event::Resolving { source: endpoint.label.clone() });
-            let source = match endpoint.source(self.reference).await {
+            let source = match endpoint.connect(self.reference, Purpose::Pull).await {
                 Ok(source) => source,
                 Err(reason) => {
                     refusal = PullError::Resolve { name: name.clone(), reason };
@@ -163,7 +166,7 @@ impl Pull<'_> {
     }
 
     /// A manifest's or index's bytes, with this digest or as the reference names it.
-    async fn manifest(&self, source: &Source, digest: Option<&Digest>) -> Result<Vec<u8>, oci_client::errors::OciDistributionError> {
+    async fn manifest(&self, source: &Remote, digest: Option<&Digest>) -> Result<Vec<u8>, oci_client::errors::OciDistributionError> {
         let mut attempt = 1;
         loop {
             match source.manifest(digest).await {
@@ -181,7 +184,7 @@ impl Pull<'_> {
     /// The manifest for this machine, and the bytes of what the name points at and, if that is an index, of the manifest.
     async fn manifest_for_platform(
         &self,
-        source: &Source,
+        source: &Remote,
         target: &Digest,
         bytes: Vec<u8>,
     ) -> Result<(ImageManifest, Vec<Vec<u8>>), PullError> {
@@ -201,7 +204,7 @@ impl Pull<'_> {
         Ok((manifest, vec![bytes, found]))
     }
 
-    async fn fetch_blobs(&self, source: &Source, manifest: &ImageManifest) -> Result<(), PullError> {
+    async fn fetch_blobs(&self, source: &Remote, manifest: &ImageManifest) -> Result<(), PullError> {
         let unusable = |problem: String| {
             let digest = descriptor_digest(manifest.config())?;
             Err(StoreError::Unusable { what: "image with configuration", digest, problem })
@@ -233,10 +236,12 @@ impl Pull<'_> {
             .await
     }
 
-    async fn fetch_blob(&self, source: &Source, digest: Digest, size: u64) -> Result<(), PullError> {
+    async fn fetch_blob(&self, source: &Remote, digest: Digest, size: u64) -> Result<(), PullError> {
+        let (store, lease, unfinished, progress) = (self.store, &*self.lease, &self.unfinished, &self.progress);
+        let download = Download { store, lease, unfinished, source, progress };
         let mut attempt = 1;
         loop {
-            let error = match download(self.store, &self.lease, source, &digest, size, &self.progress).await {
+            let error = match download.blob(&digest, size).await {
                 Ok(()) => return Ok(()),
                 Err(DownloadError::Store(source)) => return Err(self.broken(source)),
                 Err(error) => error,

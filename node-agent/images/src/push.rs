@@ -1,19 +1,20 @@
 //! Pushing an image to a registry.
 
 use std::collections::HashSet;
+use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use futures::{StreamExt, TryStreamExt, stream};
-use oci_client::errors::OciDistributionError;
 use oci_spec::image::{ImageIndex, ImageManifest};
 
 use crate::digest::Digest;
 use crate::error::{StoreError, chain};
+use crate::fetch::{Error, Purpose, Remote};
 use crate::image::{Image, descriptor_digest, is_index, media_type_of};
 use crate::progress::{Event, Progress};
 use crate::reference::Reference;
-use crate::remote::{Endpoint, Failure, RegistryOptions, Remote, backoff, classify, endpoints};
+use crate::remote::{Endpoint, Failure, RegistryOptions, backoff, classify, endpoints};
 use crate::store::Store;
 
 /// Why a push failed.
@@ -64,7 +65,7 @@ pub async fn push(
         }
         progress.report(Event::Resolving { source: endpoint.label.clone() });
         let refused = |reason| PushError::Refused { name: destination.to_string(), registry: endpoint.label.clone(), reason };
-        let remote = match endpoint.connect(destination).await {
+        let remote = match endpoint.connect(destination, Purpose::Push).await {
             Ok(remote) => remote,
             Err(reason) => {
                 refusal = Some((endpoint.label.clone(), refused(reason)));
@@ -109,26 +110,23 @@ struct Push<'a> {
 }
 
 impl Push<'_> {
-    async fn send(&self, plan: &Plan) -> Result<Digest, OciDistributionError> {
+    async fn send(&self, plan: &Plan) -> Result<Digest, Error> {
         let bytes_total = plan.blobs.iter().map(|(_, size)| size).sum();
         self.progress.report(Event::Started { layers: plan.blobs.len(), bytes_total });
         stream::iter(plan.blobs.iter().map(Ok)).try_for_each_concurrent(PARALLEL_BLOBS, |(digest, size)| self.blob(digest, *size)).await?;
         for (digest, media_type) in &plan.manifests {
-            let image = self.remote.image.clone_with_digest(digest.to_string());
-            self.manifest(&image, digest, media_type).await?;
+            self.remote.put_manifest(Some(digest), media_type, self.read(digest)?).await?;
         }
         let (digest, media_type) = &plan.target;
-        self.manifest(&self.remote.image, digest, media_type).await?;
+        self.remote.put_manifest(None, media_type, self.read(digest)?).await?;
         Ok(digest.clone())
     }
 
-    async fn manifest(&self, image: &oci_client::Reference, digest: &Digest, media_type: &str) -> Result<(), OciDistributionError> {
-        let bytes = self.store.read_blob(digest).map_err(std::io::Error::other)?;
-        let content_type = media_type.parse().map_err(std::io::Error::other)?;
-        self.remote.client.push_manifest_raw(image, bytes, content_type).await.map(drop)
+    fn read(&self, digest: &Digest) -> io::Result<Vec<u8>> {
+        self.store.read_blob(digest).map_err(io::Error::other)
     }
 
-    async fn blob(&self, digest: &Digest, size: u64) -> Result<(), OciDistributionError> {
+    async fn blob(&self, digest: &Digest, size: u64) -> Result<(), Error> {
         let mut attempt = 1;
         loop {
             match self.try_blob(digest, size).await {
@@ -142,24 +140,28 @@ impl Push<'_> {
         }
     }
 
-    async fn try_blob(&self, digest: &Digest, size: u64) -> Result<(), OciDistributionError> {
-        if self.remote.client.blob_exists(&self.remote.image, digest.as_str()).await? {
+    async fn try_blob(&self, digest: &Digest, size: u64) -> Result<(), Error> {
+        if self.remote.has_blob(digest).await? {
             self.progress.report(Event::BlobPresent { digest: digest.clone(), bytes: size });
             return Ok(());
         }
-        let file = tokio::fs::File::from_std(self.store.open_blob(digest).map_err(std::io::Error::other)?);
         let done = Arc::new(AtomicU64::new(0));
-        let (progress, name) = (self.progress.clone(), digest.clone());
-        let body = tokio_util::io::ReaderStream::with_capacity(file, PIECE_BYTES).map(move |piece| {
-            let piece = piece?;
-            let count = piece.len() as u64;
-            let before = done.fetch_add(count, Ordering::Relaxed);
-            if before / REPORT_EVERY_BYTES != (before + count) / REPORT_EVERY_BYTES {
-                progress.report(Event::Blob { digest: name.clone(), bytes_done: before + count, bytes_total: size });
-            }
-            Ok(piece)
-        });
-        self.remote.client.push_blob_stream(&self.remote.image, body, digest.as_str(), Some(size)).await?;
+        let content = || {
+            let file = tokio::fs::File::from_std(self.store.open_blob(digest).map_err(io::Error::other)?);
+            let (progress, name, done) = (self.progress.clone(), digest.clone(), Arc::clone(&done));
+            done.store(0, Ordering::Relaxed);
+            let pieces = tokio_util::io::ReaderStream::with_capacity(file, PIECE_BYTES).map(move |piece| {
+                let piece = piece?;
+                let count = piece.len() as u64;
+                let before = done.fetch_add(count, Ordering::Relaxed);
+                if before / REPORT_EVERY_BYTES != (before + count) / REPORT_EVERY_BYTES {
+                    progress.report(Event::Blob { digest: name.clone(), bytes_done: before + count, bytes_total: size });
+                }
+                io::Result::Ok(piece)
+            });
+            Ok(reqwest::Body::wrap_stream(pieces))
+        };
+        self.remote.put_blob(digest, size, content, &done).await?;
         self.progress.report(Event::Blob { digest: digest.clone(), bytes_done: size, bytes_total: size });
         Ok(())
     }

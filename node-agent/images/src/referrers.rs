@@ -3,7 +3,7 @@
 use std::fs;
 
 use crate::digest::Digest;
-use crate::error::{IoContext, StoreError};
+use crate::error::{IoContext, StoreError, if_there};
 use crate::lease::file_names;
 use crate::store::Store;
 
@@ -17,14 +17,12 @@ impl Store {
 
     /// Manifests whose subject this is, sorted by digest.
     pub(crate) fn referrers(&self, subject: &Digest) -> Result<Vec<Digest>, StoreError> {
-        let directory = self.path("referrers").join(subject.hex());
-        if !directory.is_dir() {
-            return Ok(Vec::new());
+        let names = if_there(file_names(&self.path("referrers").join(subject.hex())))?.unwrap_or_default();
+        let mut here = Vec::new();
+        for digest in names.iter().filter_map(|name| Digest::from_hex(name).ok()) {
+            let path = self.blob_path(&digest);
+            here.extend(if_there(fs::metadata(&path).during("look at", &path))?.map(|_| digest));
         }
-        Ok(file_names(&directory)?
-            .iter()
-            .filter_map(|name| Digest::from_hex(name).ok())
-            .filter(|digest| self.has_blob(digest, None))
-            .collect())
+        Ok(here)
     }
 }

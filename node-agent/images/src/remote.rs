@@ -3,12 +3,11 @@
 use std::sync::Once;
 use std::time::Duration;
 
-use oci_client::client::{Certificate, CertificateEncoding, ClientConfig, ClientProtocol};
 use oci_client::errors::{OciDistributionError, OciErrorCode};
-use oci_client::secrets::RegistryAuth;
 
 use crate::credentials::{Auth, Keychain};
-use crate::fetch::Source;
+use crate::fetch::{Purpose, Remote};
+use crate::proxies::Proxies;
 use crate::reference::Reference;
 
 /// A registry that is asked before the one in the image's name, with `?ns=HOST`, as containerd does it: for
@@ -65,13 +64,6 @@ pub(crate) enum Failure {
     Permanent,
 }
 
-/// An open connection to an endpoint, to push one image.
-pub(crate) struct Remote {
-    pub(crate) client: oci_client::Client,
-    /// Names the image there.
-    pub(crate) image: oci_client::Reference,
-}
-
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two pieces of a body.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
@@ -126,52 +118,30 @@ fn mirror_endpoint(mirror: &Mirror, options: &RegistryOptions) -> Endpoint {
 }
 
 impl Endpoint {
-    /// Prepares reading this image. No connection is made yet.
+    /// Prepares pulling or pushing this image. No connection is made yet.
     ///
     /// # Errors
-    /// As [`Self::connect`].
-    pub(crate) async fn source(&self, reference: &Reference) -> Result<Source, String> {
+    /// A certificate is unusable, or the system has none at all; the text says which.
+    pub(crate) async fn connect(&self, reference: &Reference, purpose: Purpose) -> Result<Remote, String> {
         install_crypto();
         let (only, extra) = (self.only_ca_pem.clone(), self.extra_ca_pem.clone());
+        // the masters are near: no proxy knows the way to them
+        let proxies = if self.mirror.is_some() { Proxies::default() } else { Proxies::from_environment() };
         let build = move || -> reqwest::Result<reqwest::Client> {
             let certificates =
                 |pems: &[Vec<u8>]| pems.iter().map(|pem| reqwest::Certificate::from_pem(pem)).collect::<reqwest::Result<Vec<_>>>();
-            let mut builder = reqwest::Client::builder().read_timeout(READ_TIMEOUT).connect_timeout(CONNECT_TIMEOUT).user_agent(USER_AGENT);
+            let mut builder = reqwest::Client::builder().connect_timeout(CONNECT_TIMEOUT).user_agent(USER_AGENT);
+            builder = builder.proxy(reqwest::Proxy::custom(move |url| proxies.of(url)));
+            // It counts the time that sending takes, too.
+            if purpose == Purpose::Pull {
+                builder = builder.read_timeout(READ_TIMEOUT);
+            }
             if let Some(only) = only {
                 builder = builder.tls_certs_only(certificates(&[only])?);
             }
             builder.tls_certs_merge(certificates(&extra)?).build()
         };
-        Ok(Source::new(on_own_thread(build).await?, self.https, self.image(reference), self.auth.clone()))
-    }
-
-    /// Prepares pushing this image. No connection is made yet.
-    ///
-    /// # Errors
-    /// A certificate is unusable, or the system has none at all; the text says which.
-    pub(crate) async fn connect(&self, reference: &Reference) -> Result<Remote, String> {
-        install_crypto();
-        let pem = |data: &Vec<u8>| Certificate { encoding: CertificateEncoding::Pem, data: data.clone() };
-        let config = ClientConfig {
-            protocol: if self.https { ClientProtocol::Https } else { ClientProtocol::Http },
-            tls_certs_only: self.only_ca_pem.iter().map(pem).collect(),
-            extra_root_certificates: self.extra_ca_pem.iter().map(pem).collect(),
-            platform_resolver: None,
-            use_monolithic_push: true,
-            read_timeout: Some(READ_TIMEOUT),
-            connect_timeout: Some(CONNECT_TIMEOUT),
-            user_agent: USER_AGENT,
-            ..ClientConfig::default()
-        };
-        let client = on_own_thread(move || oci_client::Client::try_from(config)).await?;
-        let auth = match &self.auth {
-            Auth::Anonymous => RegistryAuth::Anonymous,
-            Auth::Basic { username, password } => RegistryAuth::Basic(username.clone(), password.clone()),
-            Auth::Bearer(token) => RegistryAuth::Bearer(token.clone()),
-        };
-        let image = self.image(reference);
-        client.store_auth_if_needed(image.resolve_registry(), &auth).await;
-        Ok(Remote { client, image })
+        Ok(Remote::new(on_own_thread(build).await?, self.https, self.image(reference), self.auth.clone(), purpose))
     }
 
     /// The image as the client library names it there.

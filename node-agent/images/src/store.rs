@@ -21,6 +21,7 @@
 
 mod claims;
 mod failed;
+mod records;
 mod whole;
 
 use std::fs::{self, File};
@@ -41,6 +42,7 @@ use crate::room::Room;
 use crate::{CONFIG_BYTES_MAX, private};
 
 pub use self::claims::Claim;
+pub(crate) use self::records::{Records, contents, record, records};
 pub(crate) use self::whole::{blobs, descriptors};
 
 /// A handle on a content store. Cheap to clone; every method blocks on the file system, so async callers use `spawn_blocking`.

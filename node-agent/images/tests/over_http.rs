@@ -13,7 +13,8 @@ use server::Verdict;
 use tempfile::TempDir;
 use trierarch_images::registry::{Registry, RegistryConfig};
 use trierarch_images::{
-    Auth, Digest, Event, Image, ImportOptions, Keychain, Mirror, Progress, PullError, Reference, RegistryOptions, Store, import, pull, push,
+    Auth, Digest, Event, Image, ImportOptions, Keychain, Mirror, Progress, PullError, Reference, RegistryOptions, Store, fetch_content,
+    import, pull, push,
 };
 
 fn store() -> (TempDir, Store) {
@@ -37,20 +38,23 @@ fn tar(files: &[(&str, &[u8])]) -> Vec<u8> {
     builder.into_inner().unwrap()
 }
 
-/// An archive with an image of this layer.
-fn image_of(image: &str, layer: &[u8]) -> Vec<u8> {
+/// An archive with an image of these layers.
+fn image_of(image: &str, layers: &[Vec<u8>]) -> Vec<u8> {
     let config = serde_json::json!({
         "architecture": if cfg!(target_arch = "x86_64") { "amd64" } else { "arm64" }, "os": "linux",
-        "rootfs": { "type": "layers", "diff_ids": [Digest::of(layer)] },
+        "rootfs": { "type": "layers", "diff_ids": layers.iter().map(|layer| Digest::of(layer)).collect::<Vec<_>>() },
     })
     .to_string();
-    let manifest = serde_json::json!([{ "Config": "c.json", "RepoTags": [image], "Layers": ["l.tar"] }]).to_string();
-    tar(&[("c.json", config.as_bytes()), ("l.tar", layer), ("manifest.json", manifest.as_bytes())])
+    let names: Vec<String> = (0..layers.len()).map(|number| format!("{number}.tar")).collect();
+    let manifest = serde_json::json!([{ "Config": "c.json", "RepoTags": [image], "Layers": names }]).to_string();
+    let mut files = vec![("c.json", config.as_bytes()), ("manifest.json", manifest.as_bytes())];
+    files.extend(names.iter().map(String::as_str).zip(layers.iter().map(Vec::as_slice)));
+    tar(&files)
 }
 
 /// Brings an image of one layer with this file into a store.
 fn add_image(store: &Store, image: &str, content: &[u8]) -> Image {
-    let archive = image_of(image, &tar(&[("data", content)]));
+    let archive = image_of(image, &[tar(&[("data", content)])]);
     import(store, &archive[..], &ImportOptions::default(), &Progress::none()).unwrap();
     store.get(&name(image)).unwrap().unwrap()
 }
@@ -228,8 +232,93 @@ async fn a_registry_without_end_is_left() {
     assert!(error.contains("not found"), "{error}");
     let error = pull_from(Verdict::Endless, 200, layer.clone()).await;
     assert!(error.contains("more than the") && error.contains(&layer), "{error}");
-    let left = std::fs::metadata(ours.root().join(format!("ingest/{}.partial", image.layers[0].digest.hex()))).unwrap();
-    assert_eq!(left.len(), 0, "nothing of it is kept");
+    assert!(!partial(&ours).contains(&format!("{}.partial", image.layers[0].digest.hex())), "nothing of it is kept");
+    let other = add_image(&ours, "k.io/other:v1", b"y");
+    for part in ["/blobs/uploads/", "/manifests/"] {
+        let host =
+            start(&theirs, move |request| if request.uri().path().contains(part) { Verdict::Endless(400) } else { Verdict::Pass }).await;
+        let error = push(&ours, &other, &name("k.io/other:v1"), &mirror(&host), Progress::none()).await.unwrap_err().to_string();
+        assert!(error.contains("code: 400") && error.len() < 200_000, "{}", error.trim());
+    }
+}
+
+/// What has arrived of blobs that are not whole.
+fn partial(store: &Store) -> Vec<String> {
+    let files = std::fs::read_dir(store.root().join("ingest")).unwrap().map(|file| file.unwrap().file_name().into_string().unwrap());
+    files.filter(|name| name.ends_with(".partial")).collect()
+}
+
+#[tokio::test]
+async fn an_image_that_cannot_be_stored_leaves_no_part_of_a_blob() {
+    let ((_a, ours), (_b, theirs)) = (store(), store());
+    let layers = [vec![1; 3_000_000], vec![2; 1000]].map(|data| tar(&[("data", &data)]));
+    let [large, small] = [&layers[0], &layers[1]].map(|layer| Digest::of(layer));
+    let packed = image_of("k.io/app:v1", &layers);
+    import(&theirs, &packed[..], &ImportOptions { no_unpack: true, ..ImportOptions::default() }, &Progress::none()).unwrap();
+    // Something is in the way where the small layer should be.
+    std::fs::create_dir_all(ours.root().join("blobs/sha256").join(small.hex()).join("x")).unwrap();
+    let begun = Arc::new(tokio::sync::Notify::new());
+    let (seen, wanted) = (Arc::clone(&begun), large.clone());
+    let host = start(&theirs, move |request| match request.uri().path().rsplit('/').next().unwrap() {
+        digest if digest == large.as_str() => Verdict::Stop(2_000_000),
+        digest if digest == small.as_str() => Verdict::After(Arc::clone(&begun)),
+        _ => Verdict::Pass,
+    })
+    .await;
+    let progress = Progress::new(move |event| {
+        if matches!(&event, Event::Blob { digest, .. } if *digest == wanted) {
+            seen.notify_one();
+        }
+    });
+    let error = pull(&ours, &name("k.io/app:v1"), &mirror(&host), progress).await.unwrap_err();
+    assert!(matches!(error, PullError::Store { .. }), "{error}");
+    assert_eq!(partial(&ours), Vec::<String>::new());
+}
+
+#[tokio::test]
+async fn content_is_fetched_with_one_request_for_its_manifest() {
+    let ((_a, ours), (_b, theirs)) = (store(), store());
+    let image = add_image(&theirs, "k.io/app:v1", b"x");
+    let count = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&count);
+    let host = start(&theirs, move |request| {
+        counter.fetch_add(usize::from(request.uri().path().contains("/manifests/")), Ordering::Relaxed);
+        Verdict::Pass
+    })
+    .await;
+    fetch_content(&ours, &name("k.io/app"), &image.target, &mirror(&host)).await.unwrap();
+    assert_eq!((ours.is_whole(&image.target), count.load(Ordering::Relaxed)), (true, 1));
+}
+
+#[tokio::test]
+async fn other_places_that_take_uploads_see_no_credentials() {
+    let ((_a, ours), (_b, theirs)) = (store(), store());
+    let image = add_image(&ours, "registry.cluster.local/app:v1", b"x");
+    add_image(&theirs, "registry.cluster.local/app:v1", b"x");
+    let sent = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&sent);
+    let elsewhere = start(&store().1, move |request| {
+        let query = request.uri().query().unwrap();
+        let as_asked =
+            request.method() == "PUT" && query.starts_with("signed=1&digest=sha256") && !request.headers().contains_key("authorization");
+        counter.fetch_add(usize::from(as_asked), Ordering::Relaxed);
+        Verdict::Answer(if as_asked { 201 } else { 400 }, vec![("location", "/done".to_owned())])
+    })
+    .await;
+    let host = start(&theirs, move |request| {
+        let authorization = request.headers().get("authorization").map(|value| value.to_str().unwrap());
+        match (authorization, request.method().as_str()) {
+            (Some("Basic bWU6d29yZA=="), "HEAD") => Verdict::Answer(404, Vec::new()),
+            (Some("Basic bWU6d29yZA=="), "POST") => Verdict::Answer(202, vec![("location", format!("http://{elsewhere}/up?signed=1"))]),
+            (Some("Basic bWU6d29yZA=="), _) => Verdict::Pass,
+            _ => Verdict::Answer(401, vec![("www-authenticate", "Basic realm=\"test\"".to_owned())]),
+        }
+    })
+    .await;
+    let mut options = RegistryOptions { insecure_hosts: vec![host.clone()], keychain: Keychain::empty(), ..RegistryOptions::default() };
+    options.keychain.add(&host, Auth::Basic { username: "me".into(), password: "word".into() });
+    push(&ours, &image, &name(&format!("{host}/app:v1")), &options, Progress::none()).await.unwrap();
+    assert_eq!(sent.load(Ordering::Relaxed), 2, "configuration and layer");
 }
 
 #[tokio::test]
@@ -237,7 +326,7 @@ async fn an_image_that_cannot_be_used_leaves_nothing() {
     let ((_a, ours), (_b, theirs)) = (store(), store());
     let kept = add_image(&ours, "kept:1", b"kept");
     let layer = tar(&[(&("d/".repeat(300) + "file"), b"x")]);
-    let packed = image_of("k.io/deep:1", &layer);
+    let packed = image_of("k.io/deep:1", &[layer]);
     import(&theirs, &packed[..], &ImportOptions { no_unpack: true, ..ImportOptions::default() }, &Progress::none()).unwrap();
     let host = start(&theirs, server::pass_everything).await;
     let error = pull(&ours, &name("k.io/deep:1"), &mirror(&host), Progress::none()).await.unwrap_err();
@@ -253,8 +342,13 @@ async fn a_token_is_fetched_where_the_registry_says() {
     add_image(&theirs, "registry.cluster.local/app:v1", b"x");
     // The realm answers with a token for whoever proves to be "me:word".
     let tokens = start(&theirs, |request| {
-        assert!(request.uri().query().unwrap().contains("scope=repository%3Aapp%3Apull&service=test"), "{}", request.uri());
+        let query = request.uri().query().unwrap();
+        assert!(
+            ["pull", "pull%2Cpush"].iter().any(|actions| query == format!("scope=repository%3Aapp%3A{actions}&service=test")),
+            "{query}"
+        );
         match request.headers().get("authorization").map(|value| value.to_str().unwrap()) {
+            Some("Basic bWU6d29yZA==") if query.contains("push") => Verdict::Text(r#"{"token":"t2","expires_in":60}"#),
             Some("Basic bWU6d29yZA==") => Verdict::Text(r#"{"token":"t1","expires_in":60}"#),
             _ => Verdict::Answer(401, Vec::new()),
         }
@@ -262,7 +356,8 @@ async fn a_token_is_fetched_where_the_registry_says() {
     .await;
     let realm = format!("Bearer realm=\"http://{tokens}/token\",service=\"test\"");
     let host = start(&theirs, move |request| match request.headers().get("authorization").map(|value| value.to_str().unwrap()) {
-        Some("Bearer t1") => Verdict::Pass,
+        Some("Bearer t1") if request.method() == "GET" => Verdict::Pass,
+        Some("Bearer t2") => Verdict::Pass,
         _ => Verdict::Answer(401, vec![("www-authenticate", realm.clone())]),
     })
     .await;
@@ -272,4 +367,6 @@ async fn a_token_is_fetched_where_the_registry_says() {
     assert!(matches!(error, PullError::Denied { .. }), "{error}");
     options.keychain.add(&host, Auth::Basic { username: "me".into(), password: "word".into() });
     pull(&ours, &image, &options, Progress::none()).await.unwrap();
+    let changed = add_image(&ours, &image.to_string(), b"y");
+    assert_eq!(push(&ours, &changed, &image, &options, Progress::none()).await.unwrap(), changed.target);
 }

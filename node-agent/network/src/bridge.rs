@@ -1,8 +1,15 @@
 //! The bridge of `trierarch up`: a segment on this machine that joins the network namespaces of masters and nodes.
 //!
+//! It can be in a network namespace of its own. Where it is in the machine's, the machine's firewall may meet what members send each other (with
+//! `br_netfilter`, as Docker loads it), and every packet pays for the rules that are there.
+//!
 //! Every step may be repeated, and everything can be removed by name, also after a crash.
 
-use std::{fmt::Write, net::Ipv4Addr};
+use std::{
+    fmt::Write,
+    net::Ipv4Addr,
+    path::{Path, PathBuf},
+};
 
 use netlink_packet_route::address::AddressScope;
 
@@ -37,7 +44,20 @@ pub enum BridgeError {
 pub struct Bridge {
     name: String,
     address: Cidr,
+    /// Where it is, if it has a namespace of its own.
+    apart: Option<Apart>,
 }
+
+/// A namespace that holds nothing but a bridge.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Apart {
+    netns: PathBuf,
+    /// The bridge's address there.
+    address: Ipv4Addr,
+}
+
+/// The end inside [`Apart`] of the link that joins it to this machine.
+const MACHINE: &str = "machine";
 
 /// One namespace on the bridge.
 #[derive(Debug, Clone)]
@@ -68,10 +88,23 @@ impl Bridge {
     /// # Errors
     /// As [`Bridge::ensure`].
     pub async fn ensure_published(name: &str, address: Cidr, ports: Vec<(Ipv4Addr, HostPort)>) -> Result<Bridge, BridgeError> {
-        let bridge = Bridge { name: checked(name)?, address };
-        let work = bridge.clone();
+        Bridge { name: checked(name)?, address, apart: None }.ensured(ports).await
+    }
+
+    /// As [`Bridge::ensure`], with the bridge in a network namespace of its own, which is made and kept at the file `netns`. This machine has a
+    /// link of the bridge's name into it, with `address`; the bridge itself has `inner`, where services for its members can listen.
+    ///
+    /// # Errors
+    /// As [`Bridge::ensure`].
+    pub async fn ensure_apart(name: &str, address: Cidr, netns: &Path, inner: Ipv4Addr) -> Result<Bridge, BridgeError> {
+        let apart = Apart { netns: netns.to_owned(), address: inner };
+        Bridge { name: checked(name)?, address, apart: Some(apart) }.ensured(Vec::new()).await
+    }
+
+    async fn ensured(self, ports: Vec<(Ipv4Addr, HostPort)>) -> Result<Bridge, BridgeError> {
+        let work = self.clone();
         tokio::task::spawn_blocking(move || work.ensure_now(&ports)).await??;
-        Ok(bridge)
+        Ok(self)
     }
 
     /// The bridge's name.
@@ -123,7 +156,9 @@ impl Bridge {
     fn ensure_now(&self, ports: &[(Ipv4Addr, HostPort)]) -> Result<(), BridgeError> {
         let failed = |source| BridgeError::Link { name: self.name.clone(), source };
         let mut links = Links::here().map_err(failed)?;
-        if links.find(&self.name).map_err(failed)?.is_none() {
+        if let Some(apart) = &self.apart {
+            self.ensure_inside(apart, &mut links)?;
+        } else if links.find(&self.name).map_err(failed)?.is_none() {
             links.create_bridge(&self.name, "trierarch").map_err(failed)?;
         }
         let index = links.index(&self.name).map_err(failed)?;
@@ -134,6 +169,7 @@ impl Bridge {
         }
         links.add_address(index, self.address, AddressScope::Universe).map_err(failed)?;
         links.set_up(index).map_err(failed)?;
+        links.prefer_main_table(self.address).map_err(failed)?;
         sysctl::set("net/ipv4/ip_forward", "1").map_err(|source| BridgeError::Forwarding { name: self.name.clone(), source })?;
         if !ports.is_empty() {
             // what comes from 127.0.0.1 leaves by the bridge with its address
@@ -143,11 +179,61 @@ impl Bridge {
         nft::load(&rules(&self.name, self.address, ports)).map_err(|source| BridgeError::Masquerade { name: self.name.clone(), source })
     }
 
+    /// Makes the namespace, the bridge in it, and the link between both namespaces.
+    fn ensure_inside(&self, apart: &Apart, links: &mut Links) -> Result<(), BridgeError> {
+        let failed = |source| BridgeError::Link { name: self.name.clone(), source };
+        let netns = netns::create_netns(&apart.netns).map_err(|source| BridgeError::Netns { name: self.name.clone(), source })?;
+        let mut inside = Links::inside(netns::borrow(&netns)).map_err(failed)?;
+        if inside.find(&self.name).map_err(failed)?.is_none() {
+            inside.create_bridge(&self.name, "trierarch").map_err(failed)?;
+        }
+        let (outer, inner) = (links.find(&self.name).map_err(failed)?, inside.find(MACHINE).map_err(failed)?);
+        if outer.is_none() || inner.is_none() {
+            // half a pair, or what an earlier version had here under this name
+            if let Some(outer) = outer {
+                links.delete(outer.index).map_err(failed)?;
+            }
+            let pair = VethPair {
+                name: &self.name,
+                alias: Some("trierarch"),
+                mac: None,
+                mtu: None,
+                peer_name: MACHINE,
+                peer_mac: None,
+                peer_netns: netns::borrow(&netns),
+            };
+            links.create_veth(&pair).map_err(failed)?;
+        }
+        let (bridge, machine) = (inside.index(&self.name).map_err(failed)?, inside.index(MACHINE).map_err(failed)?);
+        let address = Cidr::new(apart.address, self.address.prefix()).expect("the prefix comes from a block");
+        inside.add_address(bridge, address, AddressScope::Universe).map_err(failed)?;
+        inside.set_controller(machine, bridge).map_err(failed)?;
+        for link in [machine, bridge] {
+            inside.set_up(link).map_err(failed)?;
+        }
+        // there are no rules, but looking for them costs something with each packet
+        let quicker = || sysctl::set_if_known("net/bridge/bridge-nf-call-iptables", "0");
+        netns::run_in_netns(netns::borrow(&netns), quicker)
+            .map_err(|source| BridgeError::Netns { name: self.name.clone(), source })?
+            .map_err(|source| BridgeError::Forwarding { name: self.name.clone(), source })
+    }
+
+    /// The links of the namespace that the bridge is in.
+    fn links(&self) -> Result<Links, NetlinkError> {
+        match &self.apart {
+            Some(apart) => {
+                let netns = NetnsRef::Path(apart.netns.clone()).open().map_err(NetlinkError::Namespace)?;
+                Links::inside(netns::borrow(&netns))
+            }
+            None => Links::here(),
+        }
+    }
+
     fn attach_now(&self, attachment: &Attachment) -> Result<(), BridgeError> {
         let failed = |source| BridgeError::Link { name: attachment.link.clone(), source };
         let lost = |source| BridgeError::Netns { name: attachment.link.clone(), source };
         let netns = attachment.netns.open().map_err(lost)?;
-        let mut links = Links::here().map_err(failed)?;
+        let mut links = self.links().map_err(failed)?;
         let mut inside = Links::inside(netns::borrow(&netns)).map_err(failed)?;
         let bridge = links.index(&self.name).map_err(failed)?;
         let outer = links.find(&attachment.link).map_err(failed)?;
@@ -208,6 +294,9 @@ fn remove_now(name: &str) -> Result<(), BridgeError> {
     let failed = |source| BridgeError::Link { name: name.to_owned(), source };
     let mut links = Links::here().map_err(failed)?;
     if let Some(bridge) = links.find(name).map_err(failed)? {
+        for (_, block) in links.addresses().map_err(failed)?.into_iter().filter(|(link, _)| *link == bridge.index) {
+            links.forget_main_table(block).map_err(failed)?;
+        }
         for link in links.list().map_err(failed)? {
             if link.controller == Some(bridge.index) && link.name.starts_with("tri") {
                 links.delete(link.index).map_err(failed)?;

@@ -16,6 +16,7 @@ mod sysctl;
 
 pub mod apply;
 pub mod bridge;
+pub mod firewall;
 pub mod ipam;
 pub mod plan;
 mod pod_rules;
@@ -23,6 +24,7 @@ mod pod_rules;
 pub mod dns;
 pub mod resolv;
 pub mod services;
+pub mod surroundings;
 
 pub use apply::{HostPort, Peer, PodAddress, PodAttachment, PodNetwork, PodNetworkConfig, PodNetworkError};
 pub use bridge::{Attachment, Bridge, BridgeError};

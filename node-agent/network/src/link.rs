@@ -15,6 +15,7 @@ use netlink_packet_route::{
     link::{InfoData, InfoKind, InfoVeth, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage},
     neighbour::{NeighbourAddress, NeighbourAttribute, NeighbourFlags, NeighbourMessage, NeighbourState},
     route::{RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType},
+    rule::{RuleAction, RuleAttribute, RuleMessage},
 };
 use netlink_sys::protocols::NETLINK_ROUTE;
 
@@ -25,6 +26,9 @@ use crate::{
 
 /// The protocol number on routes that the agent made, so that it recognizes them after a restart and touches no other.
 pub(crate) const OUR_ROUTES: u8 = 84;
+
+/// Before the rules of VPNs: Tailscale's begin at 5210, those of wg-quick at 32764.
+const RULE_PRIORITY: u32 = 1000;
 
 /// Six bytes of hardware address.
 pub(crate) type Mac = [u8; 6];
@@ -233,6 +237,27 @@ impl Links {
         Ok(answers.into_iter().filter_map(our_route_of).collect())
     }
 
+    /// Where the unicast IPv4 routes of all tables lead, with the index of the link (0 for several); default routes lead anywhere and do not count.
+    pub(crate) fn destinations(&mut self) -> Result<Vec<(u32, Cidr)>, NetlinkError> {
+        let mut message = RouteMessage::default();
+        message.header.address_family = AddressFamily::Inet;
+        let answers = self.netlink.dump("list routes", RouteNetlinkMessage::GetRoute(message))?;
+        Ok(answers.into_iter().filter_map(destination_of).collect())
+    }
+
+    /// Lets the main table decide about a block before the tables of others do: a VPN may have one that leads a wide block elsewhere.
+    pub(crate) fn prefer_main_table(&mut self, block: Cidr) -> Result<(), NetlinkError> {
+        let added = self.netlink.create(&format!("add a rule for {block}"), RouteNetlinkMessage::NewRule(rule(block)), NLM_F_EXCL);
+        // a kernel without rules has no other tables
+        ignore(added, &[libc::EEXIST, libc::EOPNOTSUPP])
+    }
+
+    /// Takes back [`Links::prefer_main_table`]; it is fine if there is no such rule.
+    pub(crate) fn forget_main_table(&mut self, block: Cidr) -> Result<(), NetlinkError> {
+        let deleted = self.netlink.change(&format!("remove the rule for {block}"), RouteNetlinkMessage::DelRule(rule(block)), 0);
+        ignore(deleted, &[libc::ENOENT, libc::EOPNOTSUPP])
+    }
+
     /// Says for good which hardware address an address has on a link.
     pub(crate) fn set_neighbour(&mut self, index: u32, address: Ipv4Addr, mac: Mac) -> Result<(), NetlinkError> {
         let mut message = NeighbourMessage::default();
@@ -303,6 +328,34 @@ fn route_message(route: &Route) -> RouteMessage {
     message.attributes.extend(route.source.map(|source| RouteAttribute::PrefSource(RouteAddress::Inet(source))));
     message.attributes.push(RouteAttribute::Oif(route.link));
     message
+}
+
+fn rule(block: Cidr) -> RuleMessage {
+    let mut message = RuleMessage::default();
+    message.header.family = AddressFamily::Inet;
+    message.header.dst_len = block.prefix();
+    message.header.table = RouteHeader::RT_TABLE_MAIN;
+    message.header.action = RuleAction::ToTable;
+    message.attributes.push(RuleAttribute::Destination(IpAddr::V4(block.network())));
+    message.attributes.push(RuleAttribute::Priority(RULE_PRIORITY));
+    message.attributes.push(RuleAttribute::Protocol(RouteProtocol::Other(OUR_ROUTES)));
+    message
+}
+
+fn destination_of(message: RouteNetlinkMessage) -> Option<(u32, Cidr)> {
+    let RouteNetlinkMessage::NewRoute(message) = message else { return None };
+    if message.header.kind != RouteType::Unicast || message.header.destination_prefix_length == 0 {
+        return None;
+    }
+    let (mut destination, mut link) = (None, 0);
+    for attribute in &message.attributes {
+        match attribute {
+            RouteAttribute::Destination(RouteAddress::Inet(address)) => destination = Some(*address),
+            RouteAttribute::Oif(index) => link = *index,
+            _ => {}
+        }
+    }
+    Some((link, Cidr::new(destination?, message.header.destination_prefix_length)?))
 }
 
 fn link_of(message: RouteNetlinkMessage) -> Option<Link> {

@@ -3,11 +3,17 @@
 pub(crate) mod attributes;
 mod netfilter;
 
-use std::{io, num::NonZeroI32, os::fd::BorrowedFd};
+use std::{
+    io,
+    num::NonZeroI32,
+    os::fd::{AsFd as _, BorrowedFd},
+    time::Duration,
+};
 
 use netlink_packet_core::{NLM_F_ACK, NLM_F_CREATE, NLM_F_DUMP, NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkPayload};
 use netlink_packet_route::RouteNetlinkMessage;
 use netlink_sys::{Socket, SocketAddr};
+use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 
 use crate::netns::{self, NetnsError};
 
@@ -136,6 +142,40 @@ impl Netlink {
                 }
             }
         }
+    }
+}
+
+/// Tells that something of a kind has changed in the network namespace it was opened in, not what.
+pub(crate) struct Changes {
+    socket: Socket,
+}
+
+impl Changes {
+    /// Those of a multicast group.
+    pub(crate) fn of(protocol: isize, group: u32) -> Result<Changes, NetlinkError> {
+        let open = || {
+            let mut socket = Socket::new(protocol)?;
+            socket.bind_auto()?;
+            socket.add_membership(group)?;
+            socket.set_non_blocking(true)?;
+            Ok(Changes { socket })
+        };
+        open().map_err(NetlinkError::Open)
+    }
+
+    /// Blocks until there has been a change since [`Changes::forget`], or for so long.
+    pub(crate) fn wait(&self, at_most: Duration) {
+        let timeout = PollTimeout::try_from(at_most).unwrap_or(PollTimeout::MAX);
+        // an error would last: the caller looks for himself then
+        let _readable = poll(&mut [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)], timeout);
+    }
+
+    /// Forgets the changes until now.
+    pub(crate) fn forget(&self) {
+        let mut buffer = [0_u8; 4096];
+        // there may have been more than it could keep; what it kept comes next
+        let goes_on = |received: io::Result<usize>| received.map_or_else(|error| error.raw_os_error() == Some(libc::ENOBUFS), |_| true);
+        while goes_on(self.socket.recv(&mut &mut buffer[..], 0)) {}
     }
 }
 

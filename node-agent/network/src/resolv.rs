@@ -1,6 +1,14 @@
-//! What a pod's `/etc/resolv.conf` says.
+//! What a machine's `/etc/resolv.conf` says, and what those of its nodes, pods and containers say then.
 //!
-//! Spec: Kubernetes "DNS for Services and Pods", `spec.dnsPolicy` and `spec.dnsConfig`.
+//! Spec: resolv.conf(5); Kubernetes "DNS for Services and Pods", `spec.dnsPolicy` and `spec.dnsConfig`.
+
+mod file;
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV6};
+
+use nix::net::if_::if_nametoindex;
+
+pub use file::{Followed, ResolvFile};
 
 /// A node's or a pod's resolver settings.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -61,11 +69,35 @@ pub struct PodDns<'a> {
     pub host: &'a Resolver,
 }
 
+/// Where name servers listen.
+const PORT: u16 = 53;
 /// The most name servers a libc reads.
 const NAMESERVERS_MAX: usize = 3;
 /// The limits of a search list in Kubernetes.
 const SEARCHES_MAX: usize = 32;
 const SEARCH_CHARACTERS_MAX: usize = 2048;
+
+impl Resolver {
+    /// Where questions go from the caller's own network namespace. Without a name server that is the machine itself, as for every libc.
+    pub fn servers(&self) -> Vec<SocketAddr> {
+        if self.nameservers.is_empty() {
+            return vec![(Ipv4Addr::LOCALHOST, PORT).into()];
+        }
+        self.nameservers.iter().filter_map(|text| server(text)).collect()
+    }
+}
+
+/// The address of a name server, such as `192.0.2.1` or `fe80::1%eth0`. A link is looked up each time: it may be another one by the same name.
+fn server(text: &str) -> Option<SocketAddr> {
+    let (address, link) = text.split_once('%').unwrap_or((text, ""));
+    Some(match address.parse().ok()? {
+        IpAddr::V6(address) if !link.is_empty() => {
+            let scope = link.parse().ok().or_else(|| if_nametoindex(link).ok())?;
+            SocketAddrV6::new(address, PORT, 0, scope).into()
+        }
+        address => (address, PORT).into(),
+    })
+}
 
 /// The content of a pod's `resolv.conf`.
 pub fn resolv_conf(pod: &PodDns<'_>) -> String {
@@ -90,7 +122,8 @@ pub fn pod_resolver(pod: &PodDns<'_>) -> Resolver {
             searches.extend(pod.host.searches.iter().cloned());
             Resolver { nameservers: vec![pod.cluster_dns.to_owned()], searches, options: vec!["ndots:5".to_owned()] }
         }
-        _ => pod.host.clone(),
+        _ if pod.host_network => pod.host.clone(),
+        _ => from_elsewhere(pod.host, pod.cluster_dns),
     };
     if let Some(overrides) = pod.overrides {
         resolver.nameservers.extend(overrides.nameservers.iter().cloned());
@@ -103,7 +136,32 @@ pub fn pod_resolver(pod: &PodDns<'_>) -> Resolver {
     resolver
 }
 
-/// Reads a `resolv.conf`. Lines that are not understood are left out; of several `search` lines the last counts.
+/// The settings of a host that asks `nameserver` instead, which in turn asks as `machine` does.
+pub fn for_hosts(machine: &Resolver, nameserver: IpAddr) -> Resolver {
+    Resolver { nameservers: vec![nameserver.to_string()], options: for_others(&machine.options), ..machine.clone() }
+}
+
+/// The node's settings in another network namespace: `node_dns`, which asks as the node does, stands for every name server that cannot be reached
+/// from there.
+fn from_elsewhere(node: &Resolver, node_dns: &str) -> Resolver {
+    let reachable = |server: &String| server.parse().is_ok_and(|ip: Ipv4Addr| !ip.is_loopback() && !ip.is_unspecified());
+    if !node.nameservers.is_empty() && node.nameservers.iter().all(reachable) {
+        return node.clone();
+    }
+    let mut nameservers: Vec<String> =
+        node.nameservers.iter().map(|server| if reachable(server) { server.clone() } else { node_dns.to_owned() }).collect();
+    if nameservers.is_empty() {
+        nameservers.push(node_dns.to_owned());
+    }
+    Resolver { nameservers, options: for_others(&node.options), ..node.clone() }
+}
+
+/// Options for whoever asks by way of others. That a server may be trusted to have checked signatures holds for who has it on its own machine.
+fn for_others(options: &[String]) -> Vec<String> {
+    options.iter().filter(|option| *option != "trust-ad").cloned().collect()
+}
+
+/// Reads a `resolv.conf`. Lines that are not understood are left out; of several `search` lines the last counts, of several options of a name too.
 pub fn parse(text: &str) -> Resolver {
     let mut resolver = Resolver::default();
     for line in text.lines() {
@@ -111,8 +169,16 @@ pub fn parse(text: &str) -> Resolver {
         let mut words = line.split_whitespace();
         match words.next() {
             Some("nameserver") => resolver.nameservers.extend(words.next().map(str::to_owned)),
-            Some("search" | "domain") => resolver.searches = words.map(|word| strip_dot(word).to_owned()).collect(),
-            Some("options") => resolver.options = words.map(str::to_owned).collect(),
+            // the root alone searches nothing, and musl finds no name at all with it
+            Some("search" | "domain") => {
+                resolver.searches = words.map(|word| word.trim_end_matches('.').to_owned()).filter(|word| !word.is_empty()).collect();
+            }
+            Some("options") => {
+                for option in words {
+                    resolver.options.retain(|other| option_name(other) != option_name(option));
+                    resolver.options.push(option.to_owned());
+                }
+            }
             _ => {}
         }
     }
@@ -134,14 +200,12 @@ pub fn render(resolver: &Resolver) -> String {
     text
 }
 
-fn strip_dot(name: &str) -> &str {
-    // A search of the root alone is kept as it is.
-    if name == "." { name } else { name.trim_end_matches('.') }
+fn option_name(option: &str) -> &str {
+    option.split(':').next().unwrap_or_default()
 }
 
 fn merged_options(base: &[String], overrides: &[(String, Option<String>)]) -> Vec<String> {
-    let name = |option: &str| option.split(':').next().unwrap_or_default().to_owned();
-    let mut merged: Vec<String> = base.iter().filter(|option| !overrides.iter().any(|(n, _)| *n == name(option))).cloned().collect();
+    let mut merged: Vec<String> = base.iter().filter(|option| !overrides.iter().any(|(n, _)| n == option_name(option))).cloned().collect();
     for (name, value) in overrides {
         merged.push(match value {
             Some(value) if !value.is_empty() => format!("{name}:{value}"),
@@ -246,6 +310,45 @@ mod tests {
         let resolver = pod_resolver(&pod);
         assert_eq!(resolver.nameservers.len(), 3);
         assert_eq!(resolver.searches.len(), 32);
+    }
+
+    #[test]
+    fn a_pod_asks_its_node_where_the_nodes_servers_are_out_of_reach() {
+        for (host, expected) in [
+            ("nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch .\n", "nameserver 10.96.0.10\noptions edns0\n"),
+            ("", "nameserver 10.96.0.10\n"),
+            ("nameserver 192.0.2.1\nnameserver ::1\nnameserver fe80::1%eth0\n", "nameserver 192.0.2.1\nnameserver 10.96.0.10\n"),
+            ("nameserver 192.0.2.1\noptions trust-ad\n", "nameserver 192.0.2.1\noptions trust-ad\n"),
+        ] {
+            let host = parse(host);
+            let pod = PodDns {
+                policy: DnsPolicy::Default,
+                host_network: false,
+                namespace: "shop",
+                overrides: None,
+                cluster_domain: "cluster.local",
+                cluster_dns: "10.96.0.10",
+                host: &host,
+            };
+            assert_eq!(resolv_conf(&pod), expected, "{host:?}");
+            assert_eq!(resolv_conf(&PodDns { host_network: true, ..pod }), render(&host), "it is in the node's own network");
+        }
+    }
+
+    #[test]
+    fn another_host_searches_as_the_machine_does() {
+        let machine =
+            parse("domain corp.example\nnameserver 127.0.0.53\noptions edns0 trust-ad\noptions ndots:2 timeout:1\noptions ndots:3\n");
+        let host = render(&for_hosts(&machine, Ipv4Addr::new(10, 131, 0, 2).into()));
+        assert_eq!(host, "search corp.example\nnameserver 10.131.0.2\noptions edns0 timeout:1 ndots:3\n");
+    }
+
+    #[test]
+    fn every_way_to_write_a_server_is_understood() {
+        let text = "nameserver 127.0.0.53\nnameserver 2001:db8::1\nnameserver fe80::1%lo\nnameserver fe80::1%7\nnameserver fe80::1%gone0\nnameserver x\n";
+        let servers: Vec<String> = parse(text).servers().iter().map(ToString::to_string).collect();
+        assert_eq!(servers, ["127.0.0.53:53", "[2001:db8::1]:53", "[fe80::1%1]:53", "[fe80::1%7]:53"]);
+        assert_eq!(Resolver::default().servers(), ["127.0.0.1:53".parse().unwrap()], "as resolv.conf(5) says");
     }
 
     #[test]

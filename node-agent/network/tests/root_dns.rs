@@ -4,19 +4,24 @@
 mod world;
 
 use std::{
-    io::{Read, Write},
     net::{Ipv4Addr, SocketAddr},
     sync::Arc,
     thread,
 };
 
 use hickory_proto::{
-    op::{Message, Query, ResponseCode},
-    rr::{Name, RData, Record, RecordType, rdata::A},
+    op::{Message, ResponseCode},
+    rr::{RData, Record, RecordType, rdata::A},
 };
 use tokio::sync::{oneshot, watch};
-use trierarch_network::{DnsConfig, DnsServer, Endpoint, Protocol, Service, ServiceKey, ServicePort, ServiceSnapshot};
-use world::{OUTSIDE, Space, World};
+use trierarch_network::{
+    DnsConfig, DnsServer, Endpoint, Protocol, Service, ServiceKey, ServicePort, ServiceSnapshot,
+    resolv::{self, DnsPolicy, PodDns, ResolvFile},
+};
+use world::{
+    OUTSIDE, Space, World,
+    dns::{addresses, always, ask, query, serve},
+};
 
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 
@@ -31,14 +36,14 @@ fn snapshot(endpoints: u8) -> Arc<ServiceSnapshot> {
 }
 
 /// A server in the namespace; it ends when the sender is dropped.
-fn start(space: &Space, upstreams: Vec<SocketAddr>) -> (watch::Sender<Arc<ServiceSnapshot>>, oneshot::Sender<()>) {
+fn start(space: &Space, config: DnsConfig) -> (watch::Sender<Arc<ServiceSnapshot>>, oneshot::Sender<()>) {
     let (services, receiver) = watch::channel(snapshot(2));
     let (stop, stopped) = oneshot::channel();
     let (ready, is_ready) = std::sync::mpsc::channel();
     let space = space.clone();
     thread::spawn(move || {
         space.block_on(async move {
-            let server = DnsServer::start(DnsConfig { upstreams, ..DnsConfig::default() }, receiver).await.unwrap();
+            let server = DnsServer::start(config, receiver).await.unwrap();
             ready.send(server.addresses().to_vec()).unwrap();
             let _ = stopped.await;
         });
@@ -47,45 +52,19 @@ fn start(space: &Space, upstreams: Vec<SocketAddr>) -> (watch::Sender<Arc<Servic
     (services, stop)
 }
 
-fn query(name: &str, kind: RecordType) -> Message {
-    let mut query = Message::query();
-    query.metadata.recursion_desired = true;
-    query.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
-    query
-}
-
 fn udp(from: &Space, query: &Message) -> Message {
-    let socket = from.udp_socket();
-    socket.connect((DNS, 53)).unwrap();
-    socket.send(&query.to_vec().unwrap()).unwrap();
-    let mut buffer = [0; 4096];
-    let length = socket.recv(&mut buffer).unwrap();
-    Message::from_vec(&buffer[..length]).unwrap()
+    ask(from, DNS, query, false)
 }
 
 fn tcp(from: &Space, query: &Message) -> Message {
-    let mut stream = from.connect(DNS, 53).unwrap();
-    let bytes = query.to_vec().unwrap();
-    stream.write_all(&[u16::try_from(bytes.len()).unwrap().to_be_bytes().as_slice(), &bytes].concat()).unwrap();
-    let mut length = [0; 2];
-    stream.read_exact(&mut length).unwrap();
-    let mut answer = vec![0; usize::from(u16::from_be_bytes(length))];
-    stream.read_exact(&mut answer).unwrap();
-    Message::from_vec(&answer).unwrap()
-}
-
-fn addresses(answer: &Message) -> Vec<Ipv4Addr> {
-    let mut found: Vec<Ipv4Addr> =
-        answer.answers.iter().filter_map(|record| if let RData::A(A(ip)) = record.data { Some(ip) } else { None }).collect();
-    found.sort();
-    found
+    ask(from, DNS, query, true)
 }
 
 #[test]
 fn pods_and_nodes_ask_for_names() {
     let world = World::new();
     let (pod, _) = world.one.pod("a");
-    let (services, _stop) = start(&world.one.space, vec![]);
+    let (services, _stop) = start(&world.one.space, DnsConfig::default());
     // The rules of Services leave the node's own address alone.
     world.one.space.block_on(world.one.services.apply(&snapshot(2))).unwrap();
     for from in [&pod, &world.one.space] {
@@ -103,7 +82,7 @@ fn pods_and_nodes_ask_for_names() {
     assert_eq!(addresses(&udp(&pod, &peers)).len(), 2);
     services.send(snapshot(200)).unwrap();
     let cut = udp(&pod, &peers);
-    assert!(cut.metadata.truncation && cut.answers.is_empty());
+    assert!(cut.metadata.truncation && (20..200).contains(&addresses(&cut).len()), "as many as fit");
     assert_eq!(addresses(&tcp(&pod, &peers)).len(), 200);
     services.send(snapshot(0)).unwrap();
     assert_eq!(udp(&pod, &peers).metadata.response_code, ResponseCode::NXDomain);
@@ -128,7 +107,8 @@ fn other_names_are_forwarded_and_kept() {
     // A server that hears and never answers, and one that does.
     let _silent = world.outside.run(|| std::net::UdpSocket::bind((OUTSIDE, 9)).unwrap());
     let nobody = SocketAddr::from((OUTSIDE, 9));
-    let (_services, _stop) = start(&world.one.space, vec![nobody, SocketAddr::from((OUTSIDE, 5353))]);
+    let upstreams = vec![nobody, SocketAddr::from((OUTSIDE, 5353))];
+    let (_services, _stop) = start(&world.one.space, DnsConfig { upstreams, ..DnsConfig::default() });
     let first = udp(&pod, &query("www.example.test.", RecordType::A));
     assert_eq!(addresses(&first), [Ipv4Addr::new(192, 0, 2, 1)]);
     assert_eq!(addresses(&tcp(&pod, &query("WWW.example.test.", RecordType::A))), addresses(&first), "from memory");
@@ -138,4 +118,30 @@ fn other_names_are_forwarded_and_kept() {
     let only = udp(&pod, &query("alias.default.svc.cluster.local.", RecordType::CNAME));
     assert_eq!(only.answers.len(), 1);
     assert_eq!(addresses(&udp(&pod, &query("other.example.test.", RecordType::A))), [Ipv4Addr::new(192, 0, 2, 2)]);
+}
+
+#[test]
+fn pods_of_a_machine_with_a_local_resolver_have_its_names() {
+    let world = World::new();
+    let (pod, _) = world.one.pod("a");
+    serve(&world.one.space, "127.0.0.53", always(7));
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("resolv.conf");
+    std::fs::write(&file, "nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch .\n").unwrap();
+    let file = Arc::new(ResolvFile::new(file));
+    let (_services, _stop) = start(&world.one.space, DnsConfig { resolv_conf: Some(Arc::clone(&file)), ..DnsConfig::default() });
+    for policy in [DnsPolicy::ClusterFirst, DnsPolicy::Default] {
+        let own = resolv::pod_resolver(&PodDns {
+            policy,
+            host_network: false,
+            namespace: "shop",
+            overrides: None,
+            cluster_domain: "cluster.local",
+            cluster_dns: &DNS.to_string(),
+            host: &file.current(),
+        });
+        let server = own.nameservers[0].parse().unwrap();
+        let answer = ask(&pod, server, &query("shop.example.test.", RecordType::A), false);
+        assert_eq!(addresses(&answer), [Ipv4Addr::new(192, 0, 2, 7)], "{policy:?}");
+    }
 }

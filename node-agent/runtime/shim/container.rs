@@ -148,7 +148,7 @@ impl Container {
             if end {
                 stream.source = None;
             }
-            stream.sinks.retain(|sink| !sink.dead && !(end && sink.pending.is_empty()));
+            stream.sinks.retain(|sink| !(sink.dead || end && sink.pending.is_empty()));
             if !all {
                 return;
             }
@@ -245,13 +245,11 @@ impl Container {
         // Again, while processes fork faster than they are listed.
         for _ in 0..16 {
             let Ok(text) = std::fs::read_to_string(&procs) else { return };
-            let found = text
-                .lines()
-                .filter_map(|line| line.parse().ok())
-                .filter(|&pid: &i32| pid > 1)
-                .map(|pid| sys::send_signal(pid, signal))
-                .count();
-            if found == 0 || signal != 9 {
+            let found: Vec<i32> = text.lines().filter_map(|line| line.parse().ok()).filter(|pid| *pid > 1).collect();
+            for pid in &found {
+                let _gone = sys::send_signal(*pid, signal);
+            }
+            if found.is_empty() || signal != 9 {
                 return;
             }
         }

@@ -8,7 +8,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 /// A longer line is written in parts marked `P`.
 const LINE_MAX: usize = 16 * 1024;
-/// Of a log file, as containerd makes them: for root and who collects logs in its group.
+/// Of a log file, as containerd makes them.
 const MODE: u32 = 0o640;
 
 /// One container's log file.
@@ -23,7 +23,9 @@ pub(crate) struct Log {
 
 /// Nanoseconds since 1970.
 pub(crate) fn now_ns() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |age| age.as_nanos() as u64)
+    #[allow(clippy::disallowed_methods, reason = "the shim has no simulated clock")]
+    let now = SystemTime::now();
+    now.duration_since(UNIX_EPOCH).map_or(0, |age| u64::try_from(age.as_nanos()).unwrap_or(u64::MAX))
 }
 
 /// (year, month, day, hour, minute, second) of seconds since 1970.

@@ -12,6 +12,7 @@ mod sandbox;
 mod sys;
 mod tree;
 
+use std::io::Write as _;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use container::{Container, Sink, Spawned};
@@ -68,7 +69,7 @@ fn unknown(id: &str) -> Failure {
 
 fn send(fd: BorrowedFd<'_>, reply: &Reply, fds: &[BorrowedFd<'_>]) {
     let body = encode(reply);
-    let mut message = (body.len() as u32).to_le_bytes().to_vec();
+    let mut message = u32::try_from(body.len()).unwrap_or(u32::MAX).to_le_bytes().to_vec();
     message.extend(body);
     let mut sent = match sys::send_with_fds(fd, &message, fds) {
         Ok(count) => count,
@@ -161,7 +162,7 @@ impl Shim {
                     }
                 }
                 let ended = stream.source.is_none();
-                stream.sinks.retain(|sink: &Sink| !sink.dead && !(ended && sink.pending.is_empty()));
+                stream.sinks.retain(|sink: &Sink| !(sink.dead || ended && sink.pending.is_empty()));
                 if stream.source.as_ref().is_some_and(|source| is_ready(source.as_raw_fd())) {
                     container.pump(index, false, &mut buffer);
                 }
@@ -232,15 +233,17 @@ impl Shim {
                 self.set_role(client, Role::Events);
                 self.ready(Vec::new())
             }
-            Request::Start { plan } => match self.processes(plan.processes_of.as_ref()).and_then(|target| Container::start(plan, &self.sandbox, target.as_ref())) {
-                Ok((container, spawned)) => {
-                    self.containers.retain(|other| other.id != container.id);
-                    self.containers.push(container);
-                    self.pending.push(Pending { spawned, client, warnings: Vec::new(), ready: false, exec: false, terminal: None });
-                    return;
+            Request::Start { plan } => {
+                match self.processes(plan.processes_of.as_ref()).and_then(|target| Container::start(plan, &self.sandbox, target.as_ref())) {
+                    Ok((container, spawned)) => {
+                        self.containers.retain(|other| other.id != container.id);
+                        self.containers.push(container);
+                        self.pending.push(Pending { spawned, client, warnings: Vec::new(), ready: false, exec: false, terminal: None });
+                        return;
+                    }
+                    Err(failure) => Reply::Failed { failure },
                 }
-                Err(failure) => Reply::Failed { failure },
-            },
+            }
             Request::Exec { plan } => {
                 let given = pick(plan.streams, fds);
                 let user = self.sandbox.user.is_some();
@@ -396,7 +399,7 @@ impl Shim {
             container.started_at_ns = started_at_ns;
             container::write_record(&container.dir.join("started"), &format!("{pid} {started_at_ns}\n"));
         }
-        let reply = Reply::Started { pid: pid as u32, started_at_ns, warnings: pending.warnings };
+        let reply = Reply::Started { pid: pid.cast_unsigned(), started_at_ns, warnings: pending.warnings };
         let terminal: Vec<BorrowedFd<'_>> = pending.terminal.iter().map(AsFd::as_fd).collect();
         self.answer(pending.client, &reply, &terminal);
     }
@@ -474,7 +477,7 @@ fn main() {
         shim.run()
     };
     if let Err(error) = run() {
-        eprintln!("{} the shim ended: {error}", log::rfc3339(log::now_ns()));
+        let _nobody_reads = writeln!(std::io::stderr(), "{} the shim ended: {error}", log::rfc3339(log::now_ns()));
         std::process::exit(1);
     }
 }

@@ -1,6 +1,12 @@
 //! System calls of the shim. The only file of it with `unsafe`; it has the C library's functions by name and the younger calls by number.
 //!
 //! The shim has one thread, so a cloned child may run ordinary code before it executes the container's program.
+#![allow(unsafe_code, reason = "system calls")]
+#![allow(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "flags, descriptors and lengths in the widths that the kernel has for them"
+)]
 
 use std::ffi::{CStr, CString, OsStr, c_char, c_int, c_long, c_uint, c_ulong, c_void};
 use std::fs::File;
@@ -80,7 +86,6 @@ const AT_RECURSIVE: c_uint = 0x8000;
 const O_CLOEXEC: u64 = 0o2_000_000;
 pub(crate) const O_PATH: u64 = 0o10_000_000;
 pub(crate) const O_DIRECTORY: u64 = if cfg!(target_arch = "aarch64") { 0o40_000 } else { 0o200_000 };
-pub(crate) const O_NOFOLLOW: u64 = if cfg!(target_arch = "aarch64") { 0o100_000 } else { 0o400_000 };
 pub(crate) const RESOLVE_NO_MAGICLINKS: u64 = 0x02;
 pub(crate) const RESOLVE_BENEATH: u64 = 0x08;
 pub(crate) const RESOLVE_IN_ROOT: u64 = 0x10;
@@ -162,7 +167,7 @@ fn owned(result: c_long) -> Result<OwnedFd> {
 
 /// A path as a C string; a NUL inside is an invalid argument.
 pub(crate) fn c_path(path: impl AsRef<OsStr>) -> Result<CString> {
-    CString::new(path.as_ref().as_bytes()).map_err(|_| Error::from_raw_os_error(22))
+    CString::new(path.as_ref().as_bytes()).map_err(|_nul| Error::from_raw_os_error(22))
 }
 
 /// Forks into new namespaces and, with `cgroup`, into a v2 cgroup. Zero in the child.
@@ -192,7 +197,7 @@ pub(crate) fn leave_namespaces(kinds: u64) -> Result<()> {
 
 pub(crate) fn mount_classic(source: &str, target: &Path, kind: &str, flags: u64, data: &[u8]) -> Result<()> {
     let (source, target, kind) = (c_path(source)?, c_path(target)?, c_path(kind)?);
-    let data = CString::new(data).map_err(|_| Error::from_raw_os_error(22))?;
+    let data = CString::new(data).map_err(|_nul| Error::from_raw_os_error(22))?;
     // SAFETY: four NUL-terminated strings that live over the call.
     check(unsafe { mount(source.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, data.as_ptr().cast()) }).map(drop)
 }
@@ -477,8 +482,8 @@ pub(crate) fn reap_forever() -> ! {
             unsafe { sigprocmask(0, &raw const set, &raw mut old) };
             // SAFETY: room for one number. With SIGCHLD blocked, a child that came in between is seen here and not slept over.
             let pid = unsafe { waitpid(-1, &raw mut status, 1) };
-            // SAFETY: as above; waits with SIGCHLD open for the time of the call only.
             if pid < 0 {
+                // SAFETY: as above; waits with SIGCHLD open for the time of the call only.
                 unsafe { syscall(if cfg!(target_arch = "x86_64") { 130 } else { 133 }, old.as_ptr(), 8_usize) };
             }
             // SAFETY: `sigset_t` that lives over the call.

@@ -17,6 +17,7 @@ use crate::protocol::CgroupJoin;
 use crate::spec::{Device, Resources};
 use crate::status::Stats;
 use crate::sys::Sys;
+use crate::unified;
 
 /// Controllers that we use, by their v1 names. Processes are killed by the list of `pids`, so the freezer is not needed.
 const V1_CONTROLLERS: [(&str, Controllers); 7] = [
@@ -28,7 +29,6 @@ const V1_CONTROLLERS: [(&str, Controllers); 7] = [
     ("devices", Controllers::Devices),
     ("hugetlb", Controllers::HugeTlb),
 ];
-const V2_CONTROLLERS: [&str; 6] = ["cpu", "memory", "pids", "cpuset", "hugetlb", "io"];
 
 /// Our part of the hierarchies.
 pub(crate) struct Cgroups {
@@ -125,21 +125,7 @@ impl Cgroups {
                     .map(drop)
                     .map_err(|error| failed(&full, error))
             }
-            CgroupMode::V2 => {
-                let mut dir = self.v2_root();
-                for part in full.split('/').filter(|part| !part.is_empty()) {
-                    // One by one: a controller that is missing or in use elsewhere must not keep the others away.
-                    for controller in V2_CONTROLLERS {
-                        let _ = self.sys.write_cgroup(&dir.join("cgroup.subtree_control"), &format!("+{controller}"));
-                    }
-                    dir.push(part);
-                    match std::fs::create_dir(&dir) {
-                        Err(error) if error.kind() != std::io::ErrorKind::AlreadyExists => return Err(failed(&full, error)),
-                        _ => {}
-                    }
-                }
-                Ok(())
-            }
+            CgroupMode::V2 => unified::make(&self.v2_root(), &full).map(drop).map_err(|error| failed(&full, error)),
         }
     }
 

@@ -38,6 +38,7 @@ pub mod status;
 pub mod sys;
 pub mod text;
 pub mod trees;
+pub mod unified;
 pub mod users;
 
 pub use error::{Error, Result, StartError};

@@ -32,6 +32,34 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Makes a directory as [`create_dir`] does, or leaves one as it is that others use as well, such as a disk with more than our data on it: whoever
+/// calls closes what is his in there. `is_ours` knows the names of that.
+///
+/// # Errors
+/// As [`create_dir`], or when the directory cannot be read.
+pub fn create_dir_among_others(path: &Path, is_ours: impl Fn(&str) -> bool) -> io::Result<()> {
+    if is_shared(path, is_ours)? { Ok(()) } else { create_dir(path) }
+}
+
+/// Whether something in the directory is not ours, and nobody but its owner may change what is there.
+fn is_shared(path: &Path, is_ours: impl Fn(&str) -> bool) -> io::Result<bool> {
+    let entries = match fs::read_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+        entries => entries?,
+    };
+    if fs::metadata(path)?.mode() & 0o022 != 0 {
+        return Ok(false);
+    }
+    for entry in entries {
+        // a file system brings one itself
+        let name = entry?.file_name();
+        if name != "lost+found" && !is_ours(&name.to_string_lossy()) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
 /// Makes a directory this user's alone; what is below it needs no look. One that is shared by all users, such as `/tmp`, stays open: only what
 /// is made in it is closed.
 ///

@@ -12,6 +12,7 @@
 //! <sandbox>/c/<id>/exit             by the shim: code, signal, OOM flag, time; by the runtime when starting failed
 //! ```
 
+use std::io::ErrorKind;
 use std::path::Path;
 
 use serde::Serialize;
@@ -38,9 +39,17 @@ pub(crate) fn store<T: Serialize>(path: &Path, value: &T) -> Result<()> {
     write(path, &bytes)
 }
 
+/// `None` when it is missing. What cannot be read is no absent file: it may be of something that runs.
+pub(crate) fn contents(path: &Path) -> Result<Option<Vec<u8>>> {
+    match std::fs::read(path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(Error::io("reading", path)),
+    }
+}
+
 /// `None` when it is missing or not ours.
-pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> Option<T> {
-    serde_json::from_slice(&std::fs::read(path).ok()?).ok()
+pub(crate) fn load<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
+    Ok(contents(path)?.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
 }
 
 fn numbers(path: &Path) -> Option<Vec<u64>> {

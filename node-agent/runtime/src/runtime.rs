@@ -94,7 +94,7 @@ impl Runtime {
     /// A runtime that has taken over every sandbox found in `root_dir` whose shim still lives.
     ///
     /// # Errors
-    /// When the state directory or the shim's program can't be made.
+    /// When the state directory or the shim's program can't be made, or what is there can't be read.
     pub fn new(config: RuntimeConfig) -> Result<Runtime> {
         let cgroups = Cgroups::find(&config.cgroup_parent, config.sys.clone());
         Runtime::with_cgroups(config, cgroups)
@@ -121,7 +121,7 @@ impl Runtime {
             containers: Mutex::default(),
             subscribers: Mutex::default(),
         });
-        inner.adopt_all();
+        inner.adopt_all()?;
         Ok(Runtime { inner })
     }
 

@@ -44,7 +44,7 @@ pub struct Context {
     pub services: Reflector<Service>,
     /// All EndpointSlices: who serves.
     pub slices: Reflector<EndpointSlice>,
-    /// This agent's Node alone: the masters show it no other.
+    /// This agent's Node whole; of each other one the name, the internal address and the block of pods.
     pub nodes: Reflector<Node>,
     /// For HTTP probes and hooks; trusts every server, as kubelets do.
     pub http: reqwest::Client,
@@ -55,7 +55,7 @@ pub struct Context {
     /// Kernel work for pods is done for a few of them at a time: more only get in each other's way, and in that of the heartbeat.
     pub turns: Semaphore,
     /// Where the node resolves names.
-    pub node_resolver: trierarch_network::resolv::Resolver,
+    pub node_resolver: Arc<trierarch_network::resolv::ResolvFile>,
 }
 
 impl Context {

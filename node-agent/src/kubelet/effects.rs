@@ -187,7 +187,7 @@ async fn write_pod_files(context: &Arc<Context>, pod: &Arc<Pod>, ips: &[String])
             overrides: overrides.as_ref(),
             cluster_domain: &context.config.cluster_domain,
             cluster_dns: &context.config.cluster_dns.to_string(),
-            host: &context.node_resolver,
+            host: &context.node_resolver.current(),
         });
         let write = || -> std::io::Result<()> {
             fs::create_dir_all(&dir)?;

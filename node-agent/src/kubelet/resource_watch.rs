@@ -43,9 +43,15 @@ pub async fn watch(context: Arc<Context>, pods: Reflector<Pod>, kubelet: Recipie
     }
 }
 
-async fn collect_images(context: Arc<Context>) {
-    let mut ticks = tokio::time::interval(COLLECT_PERIOD);
+/// The first collection is not at once: an agent that starts has pods to start.
+fn collections() -> tokio::time::Interval {
+    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + COLLECT_PERIOD, COLLECT_PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    ticks
+}
+
+async fn collect_images(context: Arc<Context>) {
+    let mut ticks = collections();
     loop {
         ticks.tick().await;
         let store = context.images.store().clone();
@@ -154,6 +160,17 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[tokio::test]
+    async fn a_starting_agent_collects_nothing() {
+        let mut ticks = collections();
+        let sooner = tokio::time::sleep(Duration::from_millis(1));
+        tokio::select! {
+            biased;
+            _ = ticks.tick() => panic!("at once"),
+            () = sooner => {}
+        }
+    }
 
     #[test]
     fn files_count_by_what_they_take() {

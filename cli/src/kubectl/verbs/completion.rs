@@ -13,7 +13,7 @@ use crate::kubectl::output::emit;
 use crate::kubectl::session::Session;
 
 /// Nobody waits longer for a completion.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Arguments of `completion`.
 #[derive(clap::Args, Debug)]
@@ -214,7 +214,7 @@ pub async fn complete(program: &Command, globals: &Globals, words: &[String]) ->
         *slot = value.or_else(|| typed.next().cloned());
     }
     let current = words.last().cloned().unwrap_or_default();
-    let found = tokio::time::timeout(PATIENCE, candidates(&globals, wish(program, words)))
+    let found = tokio::time::timeout(TIMEOUT, candidates(&globals, wish(program, words)))
         .await
         .unwrap_or_else(|_elapsed| Ok(Vec::new()))
         .unwrap_or_default();

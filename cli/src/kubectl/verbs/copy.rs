@@ -25,7 +25,7 @@ use crate::kubectl::remote::{self, Ask, Sink};
 use crate::kubectl::session::Session;
 
 /// How long a container may take to say whether the target is a directory.
-const LOOK_PATIENCE: Duration = Duration::from_secs(30);
+const LOOK_TIMEOUT: Duration = Duration::from_secs(30);
 /// Between a connection that broke and the next one.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Longer lines of error output are shown in pieces.
@@ -156,7 +156,7 @@ impl Sink for Complaints {
 
 async fn upload(session: &Session, ask: Ask, from: &str, to: &str, no_preserve: bool) -> anyhow::Result<()> {
     let test = Ask { command: words(&["test", "-d", to]), ..ask.clone() };
-    let looked = tokio::time::timeout(LOOK_PATIENCE, remote::ended(session, &test, tokio::io::empty(), &mut Quiet)).await;
+    let looked = tokio::time::timeout(LOOK_TIMEOUT, remote::ended(session, &test, tokio::io::empty(), &mut Quiet)).await;
     let looked = looked.context("the container does not say whether the target is a directory")?;
     let is_directory = looked.is_ok_and(|end| end == remote::End::Code(0));
     let landing = ends::landing(from, to, is_directory);

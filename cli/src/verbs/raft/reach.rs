@@ -11,9 +11,9 @@ use trierarch_client::{Client, Config, Error, Request, kubeconfig};
 use crate::cluster::topology::{API_PORT, Topology};
 
 /// How long one master may take to answer.
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a change of leadership or members may take.
-const CHANGE_PATIENCE: Duration = Duration::from_secs(20);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A master.
 #[derive(Clone, Debug)]
@@ -47,7 +47,7 @@ impl Reach {
         }
         let none = || format!("no cluster is up in {}, and $KUBECONFIG leads to none: start one with trierarch up", data_dir.display());
         let config = kubeconfig::load(&kubeconfig::default_paths())?.resolve(None, "trierarch-raft").with_context(none)?.config;
-        let client = Client::new(Config { timeout: PATIENCE, ..config.clone() })?;
+        let client = Client::new(Config { timeout: TIMEOUT, ..config.clone() })?;
         let status: Value = client.get("/raft/v1/status").await.context("no master answers")?;
         let members = status["members"].as_array().into_iter().flatten();
         let master =
@@ -68,7 +68,7 @@ impl Reach {
     /// # Errors
     /// The kubeconfig is of no use.
     pub fn quick_client(&self, master: &Master) -> Result<Client, Error> {
-        self.client(master, PATIENCE)
+        self.client(master, TIMEOUT)
     }
 
     /// What a master says of itself.
@@ -167,6 +167,6 @@ impl Reach {
     /// # Errors
     /// It does not answer, or refuses.
     pub async fn ask(&self, master: &Master, request: Request) -> Result<Bytes, Error> {
-        Ok(self.client(master, CHANGE_PATIENCE)?.request(request).await?.body)
+        Ok(self.client(master, CHANGE_TIMEOUT)?.request(request).await?.body)
     }
 }

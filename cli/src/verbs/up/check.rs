@@ -1,30 +1,52 @@
 //! What keeps a cluster from starting on this machine, found before anything is made.
 
-use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
+use trierarch_network::Cidr;
+use trierarch_network::surroundings::{self, Conflict};
 
-use crate::cluster::topology::Topology;
+use super::needs;
+use crate::cluster::resume::Asked;
+use crate::cluster::topology::{NETWORKS, PORTS, PREFIX_LENGTH, Topology};
 
 /// Less free space than this on the data directory's file system is refused.
 const DISK_FREE_MIN_BYTES: u64 = 512 << 20;
+
+/// What the user of a new cluster left open, so that nothing else on this machine is in its way.
+///
+/// # Errors
+/// Every network that is tried is in use.
+pub fn settle(asked: &Asked) -> anyhow::Result<Asked> {
+    let network = match asked.network {
+        Some(network) => network,
+        None => {
+            let destinations = surroundings::destinations().context("cannot look at this machine's routes")?;
+            surroundings::free_network(&destinations, &NETWORKS, PREFIX_LENGTH)
+                .context("every network that a new cluster tries is in use on this machine: choose a /24 with --network")?
+        }
+    };
+    let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
+    let port = asked.port.or_else(|| PORTS.into_iter().find(is_free));
+    Ok(Asked { network: Some(network), port, ..asked.clone() })
+}
 
 /// Refuses what would fail later, with what to do about it. Nothing of this cluster runs.
 ///
 /// # Errors
 /// The first thing that is in the way.
 pub fn check(topology: &Topology) -> anyhow::Result<()> {
+    needs::check()?;
     if std::net::TcpListener::bind(("127.0.0.1", topology.port)).is_err() {
         bail!("port {} on 127.0.0.1 is taken: choose another with --port", topology.port);
     }
-    if Path::new("/sys/class/net").join(&topology.bridge).exists() {
+    let destinations = surroundings::destinations().context("cannot look at this machine's routes")?;
+    if surroundings::has_link(&topology.bridge).context("cannot look at this machine's links")? {
         bail!("a link {} exists already: another cluster of this name runs from another directory; choose another --name", topology.bridge);
     }
-    let routes = std::fs::read_to_string("/proc/net/route").unwrap_or_default();
-    if let Some(link) = link_into(&routes, topology.gateway) {
-        let [a, b, c, _] = topology.gateway.octets();
-        bail!("network {a}.{b}.{c}.0/24 is in use on this machine (link {link}): choose another with --network");
+    let network = Cidr::new(topology.gateway, PREFIX_LENGTH).context("the machines' network is no network")?.masked();
+    if let Conflict::Takes(link) = surroundings::conflict(&destinations, network) {
+        bail!("network {network} is in use on this machine (link {link}): choose another with --network");
     }
     // the directory is not made yet: nothing stays of what is refused
     let existing = topology.data_dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("/"));
@@ -38,49 +60,13 @@ pub fn check(topology: &Topology) -> anyhow::Result<()> {
             DISK_FREE_MIN_BYTES >> 20
         );
     }
-    if which("nft").is_none() {
-        bail!("the program nft is missing: install it (Debian: apt-get install nftables)");
+    match which("nft") {
+        Some(nft) => needs::nf_tables(&nft),
+        None => bail!("the program nft is missing: install it (Debian: apt-get install nftables)"),
     }
-    Ok(())
-}
-
-/// The link that leads into the /24 of an address, by the text of `/proc/net/route` (`proc(5)`: numbers in hexadecimal, bytes swapped);
-/// default routes lead anywhere and do not count.
-fn link_into(routes: &str, address: Ipv4Addr) -> Option<&str> {
-    let ours = u32::from(address) & 0xffff_ff00;
-    routes.lines().skip(1).find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let number = |index: usize| fields.get(index).and_then(|text| u32::from_str_radix(text, 16).ok()).map(u32::swap_bytes);
-        let (destination, mask) = (number(1)?, number(7)?);
-        let common = mask & 0xffff_ff00;
-        (mask != 0 && destination & common == ours & common).then(|| fields[0])
-    })
 }
 
 fn which(program: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH")?;
+    let path = std::env::var_os("PATH").unwrap_or_default();
     std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]).map(|folder| folder.join(program)).find(|file| file.is_file())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_network_that_is_in_use_is_found() {
-        let routes = "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\tMTU\tWindow\tIRTT\n\
-                      eth0\t00000000\t010200C0\t0003\t0\t0\t0\t00000000\t0\t0\t0\n\
-                      tri-a\t00008E0A\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n\
-                      vpn\t0000A8C0\t00000000\t0001\t0\t0\t0\t0000FFFF\t0\t0\t0\n\
-                      host\t0500630A\t00000000\t0005\t0\t0\t0\tFFFFFFFF\t0\t0\t0\n";
-        for (address, link) in [
-            ([10, 142, 0, 1], Some("tri-a")),
-            ([10, 142, 1, 1], None),
-            ([192, 168, 7, 1], Some("vpn")),
-            ([10, 99, 0, 1], Some("host")),
-            ([10, 131, 0, 1], None),
-        ] {
-            assert_eq!(link_into(routes, Ipv4Addr::from(address)), link, "{address:?}");
-        }
-    }
 }

@@ -17,8 +17,10 @@ use crate::verbs::raft::reach::Reach;
 
 /// How often is looked.
 const LOOK_PAUSE: Duration = Duration::from_millis(50);
+/// What the kernel says about kinds of links that it has not learnt (`EOPNOTSUPP`).
+const NOT_SUPPORTED: &str = "(os error 95)";
 /// A master that does not answer holds up nobody for longer than this, once everything else is ready.
-const STRAGGLER_PATIENCE: Duration = Duration::from_secs(20);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The stores of so many masters are damaged that the others are no majority.
 #[derive(Debug, thiserror::Error)]
@@ -110,7 +112,12 @@ pub async fn wait(topology: &Topology, began: Beginning, patience: Duration) -> 
         loop {
             ticks.tick().await;
             if !process.is_alive() {
-                bail!("the supervisor ended; see {}", topology.log("supervisor").display());
+                let log = topology.log("supervisor");
+                let said = std::fs::read_to_string(&log).unwrap_or_default();
+                let why = last_error(&said).unwrap_or("the supervisor ended");
+                let cure =
+                    if why.contains(NOT_SUPPORTED) { "; a module of the kernel is missing: try modprobe -a bridge veth" } else { "" };
+                bail!("{why}{cure}; see {}", log.display());
             }
             let seen = look(&client, began.time).await;
             text = seen.text(topology);
@@ -132,7 +139,7 @@ pub async fn wait(topology: &Topology, began: Beginning, patience: Duration) -> 
             if answers.iter().all(Result::is_ok) {
                 return Ok(());
             }
-            if now().duration_since(*usable_since.get_or_insert_with(now)) > STRAGGLER_PATIENCE {
+            if now().duration_since(*usable_since.get_or_insert_with(now)) > STRAGGLER_TIMEOUT {
                 eprintln!("A master does not answer; the others go on without it. See trierarch raft status");
                 return Ok(());
             }
@@ -145,6 +152,11 @@ pub async fn wait(topology: &Topology, began: Beginning, patience: Duration) -> 
             bail!("not ready after {} s: {text}; the logs are in {}", patience.as_secs(), topology.data_dir.join("log").display())
         }
     }
+}
+
+/// Why a part ended, if that is the last it said.
+fn last_error(log: &str) -> Option<&str> {
+    log.lines().last()?.strip_prefix("error: ")
 }
 
 fn has_majority(masters: usize, damaged: usize) -> bool {
@@ -201,6 +213,13 @@ mod tests {
         assert!(alive("n1", "2026-12-21T05:00:00Z"));
         assert!(!alive("n1", "2026-12-21T05:00:01Z"));
         assert!(!alive("n2", "2026-12-21T05:00:00Z"));
+    }
+
+    #[test]
+    fn the_last_error_is_told() {
+        let log = "2026-12-21T05:00:00Z  INFO trierarch: began\nerror: no bridge: not supported\n";
+        assert_eq!(last_error(log), Some("no bridge: not supported"));
+        assert_eq!(last_error("error: of an earlier run\n2026-12-21T05:00:00Z  INFO trierarch: began\n"), None);
     }
 
     #[test]

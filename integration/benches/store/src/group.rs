@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::process::{Child, Command};
 
 /// How long an orderly end may take.
-const STOP_PATIENCE: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Some processes; they end when this is dropped.
 #[derive(Default)]
@@ -60,7 +60,7 @@ impl Group {
         let (_, child) = self.members.get_mut(member).context("no such member")?;
         let pid = child.id().and_then(|pid| Pid::from_raw(i32::try_from(pid).ok()?)).context("it has ended")?;
         kill_process(pid, Signal::TERM)?;
-        let ended = tokio::time::timeout(STOP_PATIENCE, child.wait()).await.context("a member does not end")??;
+        let ended = tokio::time::timeout(STOP_TIMEOUT, child.wait()).await.context("a member does not end")??;
         anyhow::ensure!(ended.success(), "a member did not end orderly: {ended}");
         Ok(())
     }

@@ -17,7 +17,7 @@ use trierarch_raft::{Cause, Committed, Event, EventKind, Guard, Member, MemberRo
 use crate::protocol::{self, Account, Digest, Request, Response};
 
 /// How long a request may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 /// Threads that serve connections.
 const WORKERS: usize = 2;
 /// Answers that leave in one write, about.
@@ -108,7 +108,7 @@ fn write(store: &Store, answers: &Answers, id: u64, guards: Vec<Guard>, key: Byt
     tokio::spawn(async move {
         let op = Op::Put { key, value, split: 0, terms: Vec::new() };
         let txn = Txn { id: TxnId::random(), guards, ops: vec![op], cause: Cause::default() };
-        let response = match store.txn(txn, PATIENCE).await {
+        let response = match store.txn(txn, TIMEOUT).await {
             Ok(Committed::At(revision)) => Response::Done { revision },
             Ok(Committed::Refused(refusal)) => Response::Refused { revision: refusal.actual.unwrap_or(0) },
             Err(error) => Response::Failed(error.to_string()),
@@ -118,7 +118,7 @@ fn write(store: &Store, answers: &Answers, id: u64, guards: Vec<Guard>, key: Byt
 }
 
 async fn answer_reads(store: Store, answers: Answers, reads: Vec<(u64, Request)>) {
-    let view = store.linearizable_view(PATIENCE).await;
+    let view = store.linearizable_view(TIMEOUT).await;
     for (id, request) in reads {
         match &view {
             Ok(view) => respond(&answers, id, &read(view, &request)),
@@ -165,7 +165,7 @@ fn account(store: &Store) -> Response {
 }
 
 async fn digest(store: &Store, prefix: Bytes) -> Response {
-    let view = match store.linearizable_view(PATIENCE).await {
+    let view = match store.linearizable_view(TIMEOUT).await {
         Ok(view) => view,
         Err(error) => return Response::Failed(error.to_string()),
     };
@@ -184,7 +184,7 @@ async fn digest(store: &Store, prefix: Bytes) -> Response {
 async fn add_member(store: &Store, id: u64, peer: &Bytes) -> Response {
     let peer_address = String::from_utf8_lossy(peer).into_owned();
     let member = Member { id, peer_address, api_address: String::new(), role: MemberRole::Voter };
-    match store.add_member(member, PATIENCE).await {
+    match store.add_member(member, TIMEOUT).await {
         Ok(()) => Response::Done { revision: 0 },
         Err(error) => Response::Failed(error.to_string()),
     }

@@ -12,7 +12,7 @@ use crate::usage::Usage;
 use crate::watching;
 
 /// Nobody fills for longer.
-const FILL_PATIENCE: Duration = Duration::from_secs(1200);
+const FILL_TIMEOUT: Duration = Duration::from_secs(1200);
 /// Calls on the way while objects are made.
 const FILL_IN_FLIGHT: usize = 256;
 /// Bytes of an object.
@@ -87,11 +87,11 @@ pub async fn measure(system: &System, row: &Row, objects: u64, length: Length, s
 /// Makes all objects, or replaces them; returns how many per second, and what the processes use afterwards.
 ///
 /// # Errors
-/// A call fails, a process has ended, or [`FILL_PATIENCE`] was not enough.
+/// A call fails, a process has ended, or [`FILL_TIMEOUT`] was not enough.
 pub async fn fill(system: &System, objects: u64, value_bytes: usize) -> anyhow::Result<(f64, Usage)> {
     let endpoint = system.member(Asked::Leader).await?;
     let (start, filled) = (clock::now(), Arc::new(AtomicU64::new(0)));
-    let window = Window { start, end: start + FILL_PATIENCE };
+    let window = Window { start, end: start + FILL_TIMEOUT };
     let (connections, depth) = spread(FILL_IN_FLIGHT);
     let mut loops = tokio::task::JoinSet::new();
     for connection in 0..connections as u64 {

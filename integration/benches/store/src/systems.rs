@@ -16,11 +16,11 @@ use crate::traffic::{Endpoint, Link, Speech};
 /// Members of each group.
 const MEMBERS: usize = 3;
 /// How long a group may take until all its members vote.
-const START_PATIENCE: Duration = Duration::from_secs(120);
+const START_TIMEOUT: Duration = Duration::from_secs(120);
 /// How often a member is asked whether it is ready.
 const START_PAUSE: Duration = Duration::from_millis(50);
 /// How long a member may take to say whether it is.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(1);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// More than a run writes: neither system forgets history while it is measured. etcd is asked to between rows, ours does by itself beyond this.
 pub const WHOLE_HISTORY_BYTES: u64 = 16 << 30;
 /// More than a run writes, so that the default limit of 2 GiB does not end it.
@@ -56,7 +56,7 @@ impl System {
     /// Waits until one member leads, and all know that all vote.
     ///
     /// # Errors
-    /// They do not within [`START_PATIENCE`].
+    /// They do not within [`START_TIMEOUT`].
     pub async fn ready(&self) -> anyhow::Result<()> {
         let start = clock::now();
         loop {
@@ -70,8 +70,8 @@ impl System {
             if leaders == 1 && knowing == self.endpoints.len() {
                 return Ok(());
             }
-            if start.elapsed() > START_PATIENCE {
-                bail!("{} is not ready after {} s; its logs are beside its data", self.name, START_PATIENCE.as_secs());
+            if start.elapsed() > START_TIMEOUT {
+                bail!("{} is not ready after {} s; its logs are beside its data", self.name, START_TIMEOUT.as_secs());
             }
             tokio::time::sleep(START_PAUSE).await;
         }
@@ -81,7 +81,7 @@ impl System {
 /// Whether a member leads, and how many vote as it knows; `None` if it does not answer.
 async fn status(endpoint: &Endpoint) -> Option<(bool, usize)> {
     let asking = async { Link::connect(endpoint).await?.ask(&Call::Status).await };
-    match tokio::time::timeout(ANSWER_PATIENCE, asking).await {
+    match tokio::time::timeout(ANSWER_TIMEOUT, asking).await {
         Ok(Ok(Reply::Status { leads, voters })) => Some((leads, voters)),
         _ => None,
     }

@@ -31,6 +31,12 @@ pub(crate) enum Verdict {
     /// The registry answers, and its body breaks off after so many bytes.
     #[allow(dead_code, reason = "for tests that share this file")]
     Cut(usize),
+    /// The registry answers, and after so many bytes of its body nothing more comes.
+    #[allow(dead_code, reason = "for tests that share this file")]
+    Stop(usize),
+    /// The registry answers as soon as it is told to.
+    #[allow(dead_code, reason = "for tests that share this file")]
+    After(Arc<tokio::sync::Notify>),
 }
 
 /// For a registry without authentication.
@@ -59,6 +65,11 @@ pub(crate) async fn serve(
                         Verdict::Endless(status) => endless(status),
                         Verdict::Pass => answer(&registry, request, None).await,
                         Verdict::Cut(bytes) => answer(&registry, request, Some(bytes)).await,
+                        Verdict::Stop(bytes) => answer(&registry, request, None).await.map(|body| stopping(body, bytes)),
+                        Verdict::After(word) => {
+                            word.notified().await;
+                            answer(&registry, request, None).await
+                        }
                     };
                     Ok::<_, Infallible>(answer)
                 }
@@ -103,6 +114,17 @@ fn fixed(status: u16, headers: &[(&'static str, String)]) -> Response<BoxBody<By
 fn endless(status: u16) -> Response<BoxBody<Bytes, std::io::Error>> {
     let pieces = futures::stream::repeat_with(|| Ok(Frame::data(Bytes::from_static(&[b' '; 65_536]))));
     Response::builder().status(status).body(BodyExt::boxed(StreamBody::new(pieces))).expect("the status is a literal")
+}
+
+fn stopping(body: BoxBody<Bytes, std::io::Error>, bytes: usize) -> BoxBody<Bytes, std::io::Error> {
+    let mut left = bytes;
+    let pieces = BodyStream::new(body).take_while(move |frame| {
+        let size = frame.as_ref().ok().and_then(Frame::data_ref).map_or(0, Bytes::len);
+        let goes = size <= left;
+        left = left.saturating_sub(size);
+        std::future::ready(goes)
+    });
+    BodyExt::boxed(StreamBody::new(SyncStream(std::sync::Mutex::new(Box::pin(pieces.chain(futures::stream::pending()))))))
 }
 
 /// hyper's boxed body wants `Sync`, which a stream that is only polled never needs.

@@ -9,7 +9,7 @@ use crate::digest::Digest;
 use crate::error::{IoContext, StoreError};
 use crate::image::Layer;
 use crate::lease::{Lease, file_names};
-use crate::store::Store;
+use crate::store::{Store, contents};
 
 /// Steps unused for longer are forgotten.
 const KEEP: Duration = Duration::from_secs(7 * 24 * 3600);
@@ -83,7 +83,7 @@ impl Store {
             let used = fs::metadata(&path).and_then(|meta| meta.modified()).ok();
             if used.and_then(|used| now.duration_since(used).ok()).unwrap_or_default() > KEEP {
                 fs::remove_file(&path).during("remove", &path)?;
-            } else if let Some(step) = fs::read(&path).ok().and_then(|bytes| serde_json::from_slice::<CachedStep>(&bytes).ok()) {
+            } else if let Some(step) = contents(&path)?.and_then(|bytes| serde_json::from_slice::<CachedStep>(&bytes).ok()) {
                 blobs.extend(step.layer.map(|layer| layer.digest));
                 chains.extend(step.chain.map(|chain| chain.hex().to_owned()));
             }

@@ -359,7 +359,7 @@ impl Build<'_> {
         let target = self.store.write_blob(manifest.to_string().as_bytes(), &self.lease)?;
         self.store.unpack_layers(&state.layers, self.progress)?;
         for tag in &self.options.tags {
-            self.store.set_name(tag, &target, &self.lease)?;
+            self.store.set_and_claim(tag, &target, &self.lease)?;
         }
         let names = self.options.tags.iter().map(Reference::to_string).collect();
         self.progress.report(Event::Done { digest: target.clone(), names });

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use super::{Pull, PullError, blocking};
 use crate::digest::Digest;
+use crate::download::Unfinished;
 use crate::error::{StoreError, chain};
 use crate::image::{is_index, media_type_of};
 use crate::progress::Progress;
@@ -23,8 +24,9 @@ use crate::store::{Store, blobs, descriptors};
 pub async fn fetch_content(store: &Store, name: &Reference, digest: &Digest, options: &RegistryOptions) -> Result<(), PullError> {
     let reference = name.with_digest(digest.clone());
     let lease = Arc::new(blocking(store, &reference, |store| store.lease()).await?);
-    let work = Pull { store, reference: &reference, progress: Progress::none(), lease };
-    let (source, _, _) = work.resolve(options).await?;
+    let work = Pull { store, reference: &reference, progress: Progress::none(), lease, unfinished: Unfinished::default() };
+    let (source, _, bytes) = work.resolve(options).await?;
+    work.keep(bytes).await?;
     let mut seen = HashSet::from([digest.clone()]);
     let mut waiting = vec![digest.clone()];
     while let Some(next) = waiting.pop() {

@@ -10,10 +10,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
+use super::records::{Records, record, records};
+use crate::clock;
 use crate::digest::Digest;
-use crate::error::{IoContext, StoreError};
-use crate::image::single_names;
-use crate::lease::file_names;
+use crate::error::{IoContext, StoreError, if_there};
+use crate::image::{NameRecord, single_names};
+use crate::lease::Lease;
 use crate::reference::Reference;
 use crate::store::Store;
 
@@ -42,6 +44,11 @@ struct Agreed {
     time: u64,
 }
 
+/// Nobody else changes names that a cluster's masters follow.
+pub(crate) struct NamesLock {
+    _file: File,
+}
+
 impl Store {
     /// From now on, claims are noted for this cluster. Names with tags that are here already become the first, as old as they are. Repeating it
     /// changes nothing.
@@ -50,7 +57,7 @@ impl Store {
     /// The file system refused.
     pub fn serve_cluster(&self, cluster: &str) -> Result<(), StoreError> {
         let _alone = self.lock_names()?;
-        let before = self.agreed();
+        let before = self.agreed()?;
         if before.as_ref().is_some_and(|agreed| agreed.cluster == cluster) {
             return Ok(());
         }
@@ -69,15 +76,31 @@ impl Store {
         self.write_file(&self.path("agreed"), &serde_json::to_vec(&agreed).expect("it has only string keys"))
     }
 
+    /// Makes a name point at a stored manifest or index, and notes that in the same step, if a cluster's masters serve this store: none of them
+    /// shows again in between what the name led to before.
+    ///
+    /// # Errors
+    /// As [`Store::set_name`].
+    pub fn set_and_claim(&self, name: &Reference, target: &Digest, lease: &Lease) -> Result<NameRecord, StoreError> {
+        let alone = self.lock_names()?;
+        let record = self.set_name(name, target, lease)?;
+        self.note(&alone, name, clock::now())?;
+        Ok(record)
+    }
+
     /// Notes what a name has become here, which somebody has just set or taken away, if a cluster's masters serve this store.
     ///
     /// # Errors
     /// The file system refused.
     pub fn claim(&self, name: &Reference, now: SystemTime) -> Result<(), StoreError> {
-        let _alone = self.lock_names()?;
-        let Some(agreed) = self.agreed() else { return Ok(()) };
+        self.note(&self.lock_names()?, name, now)
+    }
+
+    /// As [`Store::claim`], for those who have changed the name under the same lock.
+    pub(crate) fn note(&self, _alone: &NamesLock, name: &Reference, now: SystemTime) -> Result<(), StoreError> {
+        let Some(agreed) = self.agreed()? else { return Ok(()) };
         for single in single_names(name) {
-            let before = self.claim_of(&single).map_or(0, |claim| claim.time);
+            let before = self.claim_of(&single)?.map_or(0, |claim| claim.time);
             let time = millis(now).max(agreed.time.max(before) + 1);
             let digest = self.name(&single)?.map(|record| record.digest);
             self.write_claim(&Claim { name: single, digest, time })?;
@@ -90,18 +113,21 @@ impl Store {
     /// # Errors
     /// The file system refused.
     pub fn claims(&self) -> Result<Vec<Claim>, StoreError> {
-        let directory = self.path("claims");
-        if !directory.is_dir() {
-            return Ok(Vec::new());
-        }
-        let mut claims: Vec<Claim> = file_names(&directory)?.iter().filter_map(|name| read(&directory.join(name))).collect();
+        let mut claims = self.claim_records()?.readable;
         claims.sort_by(|left, right| left.name.cmp(&right.name));
         Ok(claims)
     }
 
+    pub(crate) fn claim_records(&self) -> Result<Records<Claim>, StoreError> {
+        Ok(if_there(records(&self.path("claims")))?.unwrap_or_default())
+    }
+
     /// What was done to this name and the cluster has not heard of.
-    pub fn claim_of(&self, name: &Reference) -> Option<Claim> {
-        read(&self.claim_path(name))
+    ///
+    /// # Errors
+    /// The file system refused.
+    pub fn claim_of(&self, name: &Reference) -> Result<Option<Claim>, StoreError> {
+        record(&self.claim_path(name))
     }
 
     /// Forgets a claim that the cluster has heard of; a newer one for the same name stays.
@@ -110,7 +136,7 @@ impl Store {
     /// The file system refused.
     pub fn settle(&self, claim: &Claim) -> Result<(), StoreError> {
         let _alone = self.lock_names()?;
-        if self.claim_of(&claim.name).as_ref() != Some(claim) {
+        if self.claim_of(&claim.name)?.as_ref() != Some(claim) {
             return Ok(());
         }
         self.knows(claim.time)?;
@@ -126,7 +152,7 @@ impl Store {
     pub fn follow(&self, name: &Reference, digest: Option<&Digest>, time: u64) -> Result<(), StoreError> {
         let lease = self.lease()?;
         let _alone = self.lock_names()?;
-        if self.claim_of(name).is_some() {
+        if self.claim_of(name)?.is_some() {
             return Ok(());
         }
         let path = self.name_path(name);
@@ -159,7 +185,7 @@ impl Store {
     }
 
     fn knows(&self, time: u64) -> Result<(), StoreError> {
-        match self.agreed() {
+        match self.agreed()? {
             Some(agreed) if agreed.time < time => {
                 let agreed = Agreed { time, ..agreed };
                 self.write_passing_file(&self.path("agreed"), &serde_json::to_vec(&agreed).expect("it has only string keys"))
@@ -168,8 +194,8 @@ impl Store {
         }
     }
 
-    fn agreed(&self) -> Option<Agreed> {
-        read(&self.path("agreed"))
+    fn agreed(&self) -> Result<Option<Agreed>, StoreError> {
+        record(&self.path("agreed"))
     }
 
     fn claim_path(&self, name: &Reference) -> PathBuf {
@@ -181,17 +207,12 @@ impl Store {
     }
 
     /// Held while a name is compared and changed.
-    fn lock_names(&self) -> Result<File, StoreError> {
+    pub(crate) fn lock_names(&self) -> Result<NamesLock, StoreError> {
         let path = self.path("names.lock");
         let file = File::options().create(true).append(true).open(&path).during("open", &path)?;
         file.lock().during("lock", &path)?;
-        Ok(file)
+        Ok(NamesLock { _file: file })
     }
-}
-
-fn read<T: serde::de::DeserializeOwned>(path: &Path) -> Option<T> {
-    let bytes = fs::read(path).ok()?;
-    serde_json::from_slice(&bytes).inspect_err(|error| tracing::warn!(path = %path.display(), %error, "Left an unreadable record out")).ok()
 }
 
 fn modified(path: &Path) -> Option<u64> {
@@ -206,7 +227,9 @@ fn millis(time: SystemTime) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::testing::{archive, file, store_with};
+    use crate::import::{ImportOptions, import};
+    use crate::progress::Progress;
+    use crate::testing::{archive, docker_archive, file, store_with};
 
     fn name(text: &str) -> Reference {
         Reference::parse(text).unwrap()
@@ -239,17 +262,41 @@ mod tests {
         let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
         let target = store.find("a:1").unwrap().unwrap().target;
         store.serve_cluster("one").unwrap();
-        store.settle(&store.claim_of(&name("a:1")).unwrap()).unwrap();
+        store.settle(&store.claim_of(&name("a:1")).unwrap().unwrap()).unwrap();
         store.follow(&name("a:1"), None, u64::MAX / 4).unwrap();
         assert!(store.name(&name("a:1")).unwrap().is_none());
         store.set_name(&name("a:1"), &target, &store.lease().unwrap()).unwrap();
         store.claim(&name("a:1"), at(5)).unwrap();
-        let claim = store.claim_of(&name("a:1")).unwrap();
+        let claim = store.claim_of(&name("a:1")).unwrap().unwrap();
         assert_eq!(claim.time, u64::MAX / 4 + 1, "a slow clock makes it no older than the deletion");
         let newer = Claim { time: claim.time + 1, ..claim.clone() };
         store.claim(&name("a:1"), at(newer.time)).unwrap();
         store.settle(&claim).unwrap();
-        assert_eq!(store.claim_of(&name("a:1")), Some(newer), "it was made meanwhile");
+        assert_eq!(store.claim_of(&name("a:1")).unwrap(), Some(newer), "it was made meanwhile");
+    }
+
+    #[test]
+    fn masters_bring_no_name_back_that_was_changed_here() {
+        let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
+        let (old, one, two) = (store.find("a:1").unwrap().unwrap().target, name("a:1"), name("b:2"));
+        store.serve_cluster("one").unwrap();
+        store.settle(&store.claim_of(&one).unwrap().unwrap()).unwrap();
+        let follow = |name: &Reference| {
+            store.follow(name, Some(&old), 7000).unwrap();
+            store.name(name).unwrap().map(|record| record.digest)
+        };
+        import(&store, &docker_archive(&["a:1"], &[&archive(&[file("a", b"2")])])[..], &ImportOptions::default(), &Progress::none())
+            .unwrap();
+        let image = store.find("a:1").unwrap().unwrap();
+        assert_eq!((image.target != old, follow(&one).as_ref()), (true, Some(&image.target)), "imported");
+        store.tag(&image, &two).unwrap();
+        assert_eq!(follow(&two), Some(image.target.clone()), "tagged");
+        store.remove("b:2").unwrap().unwrap();
+        assert_eq!(follow(&two), None, "one of two names taken away");
+        store.remove("a:1").unwrap().unwrap();
+        assert_eq!(follow(&one), None, "the last name taken away");
+        let by_digest = store.claim_of(&one.with_digest(image.target.clone())).unwrap();
+        assert!(by_digest.is_some_and(|claim| claim.digest.is_none()), "nobody asks for it by its digest, either");
     }
 
     #[test]

@@ -33,6 +33,7 @@ impl Store {
     /// # Errors
     /// As [`Store::gc`].
     pub fn tidy(&self, now: SystemTime) -> Result<Collected, StoreError> {
-        if self.path("agreed").exists() { self.gc_orphans(now) } else { self.gc(now) }
+        let path = self.path("agreed");
+        if path.try_exists().during("look for", &path)? { self.gc_orphans(now) } else { self.gc(now) }
     }
 }

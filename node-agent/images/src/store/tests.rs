@@ -70,6 +70,56 @@ fn collection_takes_what_nothing_needs() {
     assert_eq!(store.gc(later()).unwrap(), crate::gc::Collected::default());
 }
 
+/// Root reads every file whatever its mode, but no link that leads to itself.
+#[test]
+fn what_cannot_be_read_is_not_taken_for_absent() {
+    let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
+    let (image, lease) = (store.find("a:1").unwrap().unwrap(), store.lease().unwrap());
+    store.serve_cluster("one").unwrap();
+    store.prepare(&image).unwrap();
+    lease.protect(&image.manifest).unwrap();
+    store.pin(&Pin { owner: "n1".into(), id: "c1".into(), manifest: image.manifest.clone() }).unwrap();
+    store.write_file(&store.path("build/step"), b"{}").unwrap();
+    let only = |directory: &str| {
+        let names = crate::lease::file_names(&store.path(directory)).unwrap();
+        assert_eq!(names.len(), 1, "{directory}");
+        store.path(directory).join(&names[0])
+    };
+    let files = ["names", "claims", "pins/n1", "leases", "build", "chains"].map(only);
+    for path in files.into_iter().chain([store.blob_path(&image.manifest), store.blob_path(&image.id)]) {
+        let aside = store.path("aside");
+        fs::rename(&path, &aside).unwrap();
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+        assert!(matches!(store.gc(later()), Err(StoreError::Io { .. })), "{}", path.display());
+        assert!(store.has_blob(&image.layers[0].digest, None), "{}", path.display());
+        fs::rename(&aside, &path).unwrap();
+    }
+    assert_eq!(store.gc(crate::clock::now()).unwrap(), crate::gc::Collected::default());
+}
+
+#[test]
+fn what_a_damaged_name_may_have_led_to_stays() {
+    let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
+    let path = store.name_path(&name("a:1"));
+    fs::write(&path, b"{").unwrap();
+    assert!(store.find("a:1").unwrap().is_none());
+    assert_eq!(store.gc(later()).unwrap(), crate::gc::Collected::default());
+    fs::remove_file(&path).unwrap();
+    assert_eq!(store.gc(later()).unwrap().blobs, 3);
+}
+
+/// No tool is known to write one that begins so, but it is JSON, and a digest says nothing of its form.
+#[test]
+fn a_manifest_may_begin_with_a_space() {
+    let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
+    let (image, lease) = (store.find("a:1").unwrap().unwrap(), store.lease().unwrap());
+    let target = store.write_blob(&[b"\n ", &store.read_blob(&image.target).unwrap()[..]].concat(), &lease).unwrap();
+    store.set_name(&name("a:1"), &target, &lease).unwrap();
+    drop(lease);
+    assert_eq!(store.gc(later()).unwrap().blobs, 1, "the other manifest");
+    assert!(store.is_whole(&target));
+}
+
 #[test]
 fn a_registry_keeps_manifests_until_they_are_discarded() {
     let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);

@@ -95,11 +95,28 @@ pub(crate) fn reply_to(query: &Message) -> Message {
     reply
 }
 
-/// The bytes of an answer, cut to what the client takes over UDP if `limited`.
+/// The bytes of an answer. If it is `limited`, by UDP, it has as many records as the client takes; for the others he must come by TCP.
 pub(crate) fn encode(query: &Message, reply: &Message, limited: bool) -> Option<Vec<u8>> {
     let bytes = reply.to_vec().ok()?;
-    let limit = if query.edns.is_some() { query.max_payload().clamp(512, PAYLOAD_MAX) } else { 512 };
-    if limited && bytes.len() > usize::from(limit) { reply.truncate().to_vec().ok() } else { Some(bytes) }
+    let limit = usize::from(if query.edns.is_some() { query.max_payload().clamp(512, PAYLOAD_MAX) } else { 512 });
+    if !limited || bytes.len() <= limit {
+        return Some(bytes);
+    }
+    let with = |answers: usize| {
+        let mut part = reply.truncate();
+        part.answers.extend(reply.answers.iter().take(answers).cloned());
+        part.to_vec().ok().filter(|bytes| bytes.len() <= limit)
+    };
+    let (mut fitting, mut too_many) = (0, reply.answers.len() + 1);
+    while fitting + 1 < too_many {
+        let middle = usize::midpoint(fitting, too_many);
+        if with(middle).is_some() {
+            fitting = middle;
+        } else {
+            too_many = middle;
+        }
+    }
+    with(fitting)
 }
 
 fn name_of(text: &str) -> Option<Name> {
@@ -166,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_answer_is_cut_over_udp() {
+    fn a_large_answer_is_cut_to_what_fits_over_udp() {
         let (query, mut reply) = (Message::query(), ask("web.shop.svc.cluster.local.", RecordType::A));
         for n in 0..100 {
             reply.add_answer(Record::from_rdata(
@@ -175,8 +192,10 @@ mod tests {
                 RData::A(A(Ipv4Addr::new(10, 0, 0, n))),
             ));
         }
-        let cut = Message::from_vec(&encode(&query, &reply, true).unwrap()).unwrap();
-        assert!(cut.metadata.truncation && cut.answers.is_empty());
+        let bytes = encode(&query, &reply, true).unwrap();
+        let cut = Message::from_vec(&bytes).unwrap();
+        assert!(cut.metadata.truncation && cut.answers == reply.answers[..cut.answers.len()]);
+        assert!((512 - 16..=512).contains(&bytes.len()), "{} bytes: not one more record fits", bytes.len());
         assert_eq!(Message::from_vec(&encode(&query, &reply, false).unwrap()).unwrap().answers.len(), 101);
     }
 }

@@ -1,27 +1,16 @@
 //! Asks other servers about names that are not the cluster's, and remembers what they said for a while.
 
-use std::{
-    collections::HashMap,
-    io,
-    net::{Ipv4Addr, SocketAddr},
-    time::Duration,
-};
+use std::{collections::HashMap, net::IpAddr, time::Duration};
 
 use hickory_proto::{
     op::{Message, ResponseCode},
     rr::{RData, RecordType},
 };
 use parking_lot::Mutex;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{TcpStream, UdpSocket},
-    task::JoinSet,
-    time::{Instant, timeout},
-};
+use tokio::{sync::OwnedSemaphorePermit, time::Instant};
 
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
-/// A server that has not answered by then may be dead: the next is asked, too.
-const HESITATION: Duration = Duration::from_millis(300);
+use super::upstream::{Transport, Upstreams};
+
 /// Upstream's CoreDNS configuration keeps answers no longer either.
 const KEPT_SECONDS_MAX: u32 = 30;
 const ENTRIES_MAX: usize = 10_000;
@@ -29,7 +18,7 @@ const ENTRIES_MAX: usize = 10_000;
 /// Other servers and their recent answers.
 #[derive(Debug)]
 pub(crate) struct Forwarder {
-    upstreams: Vec<SocketAddr>,
+    upstreams: Upstreams,
     cache: Mutex<HashMap<Key, Kept>>,
 }
 
@@ -43,39 +32,31 @@ struct Kept {
 }
 
 impl Forwarder {
-    pub(crate) fn new(upstreams: Vec<SocketAddr>) -> Forwarder {
-        Forwarder { upstreams, cache: Mutex::new(HashMap::new()) }
+    pub(crate) fn new(upstreams: Upstreams) -> Forwarder {
+        Forwarder { upstreams, cache: Mutex::default() }
     }
 
-    /// The answer to `query` under its own number, or nothing if no server gave one.
-    pub(crate) async fn ask(&self, query: &Message) -> Option<Message> {
+    /// The answer to `query` under its own number. The client's `room` is free again while other servers are waited for.
+    ///
+    /// # Errors
+    /// What to tell the client instead.
+    pub(crate) async fn ask(&self, query: &Message, client: IpAddr, room: Option<OwnedSemaphorePermit>) -> Result<Message, ResponseCode> {
         let key = key(query);
         if let Some(kept) = key.as_ref().and_then(|key| self.kept(key, query)) {
-            return Some(kept);
+            return Ok(kept);
         }
-        let answer = self.ask_in_turn(query).await?;
+        let bytes = query.to_vec().map_err(|_unwritable| ResponseCode::FormErr)?;
+        let read = |answer: Vec<u8>| Message::from_vec(&answer).map_err(|_unreadable| ResponseCode::ServFail);
+        let mut answer = read(self.upstreams.ask(&bytes, client, Transport::Udp, room).await?)?;
+        if answer.metadata.truncation
+            && let Ok(whole) = self.upstreams.ask(&bytes, client, Transport::Tcp, None).await.and_then(read)
+        {
+            answer = whole;
+        }
         if let Some(key) = key {
             self.keep(key, &answer);
         }
-        Some(answer)
-    }
-
-    /// Asks one server after the other, twice round, and the next one as soon as an earlier one fails or hesitates; the first answer counts.
-    async fn ask_in_turn(&self, query: &Message) -> Option<Message> {
-        let mut waiting = self.upstreams.iter().chain(&self.upstreams).copied();
-        let mut asked = JoinSet::new();
-        loop {
-            if let Some(upstream) = waiting.next() {
-                let query = query.clone();
-                asked.spawn(async move { timeout(ANSWER_WITHIN, ask_one(upstream, &query)).await.ok()?.ok() });
-            } else if asked.is_empty() {
-                return None;
-            }
-            let hesitation = if waiting.size_hint().0 > 0 { HESITATION } else { ANSWER_WITHIN };
-            if let Ok(Some(Ok(Some(answer)))) = timeout(hesitation, asked.join_next()).await {
-                return Some(answer);
-            }
-        }
+        Ok(answer)
     }
 
     fn kept(&self, key: &Key, query: &Message) -> Option<Message> {
@@ -124,43 +105,4 @@ fn lifetime(answer: &Message) -> Option<u32> {
     });
     let seconds = if code == ResponseCode::NoError { positive.or(negative) } else { negative };
     seconds.map(|seconds| seconds.min(KEPT_SECONDS_MAX)).filter(|seconds| *seconds > 0)
-}
-
-async fn ask_one(upstream: SocketAddr, query: &Message) -> io::Result<Message> {
-    let bytes = query.to_vec().map_err(io::Error::other)?;
-    let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).await?;
-    socket.connect(upstream).await?;
-    socket.send(&bytes).await?;
-    let mut buffer = vec![0; 65_535];
-    loop {
-        let length = socket.recv(&mut buffer).await?;
-        match Message::from_vec(&buffer[..length]) {
-            Ok(answer) if answer.metadata.id == query.metadata.id && answer.queries == query.queries => {
-                return if answer.metadata.truncation { ask_by_tcp(upstream, &bytes).await } else { Ok(answer) };
-            }
-            // Somebody else's answer, or nonsense: the right one may still come.
-            _ => {}
-        }
-    }
-}
-
-async fn ask_by_tcp(upstream: SocketAddr, query: &[u8]) -> io::Result<Message> {
-    let mut stream = TcpStream::connect(upstream).await?;
-    write_framed(&mut stream, query).await?;
-    let bytes = read_framed(&mut stream).await?;
-    Message::from_vec(&bytes).map_err(io::Error::other)
-}
-
-/// A message with its length before it, as TCP carries it.
-pub(crate) async fn write_framed(stream: &mut TcpStream, bytes: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
-    stream.write_all(&[length.to_be_bytes().as_slice(), bytes].concat()).await
-}
-
-/// The next message of a TCP connection.
-pub(crate) async fn read_framed(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let length = stream.read_u16().await?;
-    let mut bytes = vec![0; usize::from(length)];
-    stream.read_exact(&mut bytes).await?;
-    Ok(bytes)
 }

@@ -1,39 +1,24 @@
-//! Listens for questions over UDP and TCP.
+//! The server of the cluster's own names, which asks others about all other names.
 
 use std::{
     io,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     sync::Arc,
-    time::Duration,
 };
 
-use hickory_proto::op::{Message, Query, ResponseCode};
+use hickory_proto::op::{Message, Query};
 use netlink_packet_route::address::AddressScope;
-use nix::sys::resource::{Resource, getrlimit};
 use parking_lot::Mutex;
-use tokio::{
-    net::{TcpListener, TcpStream, UdpSocket},
-    sync::{OwnedSemaphorePermit, Semaphore, watch},
-    task::JoinSet,
-    time::timeout,
-};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::{
     answer::{self, Decision},
-    forward::{self, Forwarder},
-    turns::Turns,
+    forward::Forwarder,
+    listen::{Answers, Asked, Listeners, Sockets},
+    upstream::{Servers, Transport, Upstreams},
     zone::Zone,
 };
-use crate::{Cidr, ServiceSnapshot, link::Links, netlink::NetlinkError};
-
-/// A TCP client that says nothing for so long is cut off.
-const IDLE_MAX: Duration = Duration::from_secs(10);
-/// Questions decided at once; more wait in the socket's queue. None of them waits for others.
-const QUESTIONS_MAX: usize = 1000;
-/// Questions that wait for other servers; upstream's CoreDNS configuration lets as many wait.
-const FORWARDED_MAX: u64 = 1000;
-/// Open TCP connections: all, and those of one client.
-const CONNECTIONS_MAX: (usize, usize) = (1000, 100);
+use crate::{Cidr, ServiceSnapshot, link::Links, netlink::NetlinkError, netns::NetnsError, nft::NftError, resolv::ResolvFile};
 
 /// What the DNS server depends on besides Services.
 #[derive(Debug, Clone)]
@@ -44,8 +29,10 @@ pub struct DnsConfig {
     pub listen: SocketAddr,
     /// Other addresses on the node to listen on, already present.
     pub also_listen: Vec<SocketAddr>,
-    /// Where questions about other names go; empty answers them with SERVFAIL.
+    /// Where questions about other names go.
     pub upstreams: Vec<SocketAddr>,
+    /// Says where they go if `upstreams` is empty, at any time anew. Without it they are answered with SERVFAIL.
+    pub resolv_conf: Option<Arc<ResolvFile>>,
     /// Time to live of the cluster's own records.
     pub ttl_seconds: u32,
 }
@@ -57,6 +44,7 @@ impl Default for DnsConfig {
             listen: SocketAddr::from((Ipv4Addr::new(10, 96, 0, 10), 53)),
             also_listen: Vec::new(),
             upstreams: Vec::new(),
+            resolv_conf: None,
             ttl_seconds: 5,
         }
     }
@@ -69,6 +57,10 @@ pub enum DnsError {
     Address { address: Ipv4Addr, source: NetlinkError },
     #[error("listen for DNS questions on {address}")]
     Listen { address: SocketAddr, source: io::Error },
+    #[error("listen for DNS questions in another network namespace")]
+    Netns(#[from] NetnsError),
+    #[error("lead a container's DNS questions to their socket")]
+    Lead(#[source] NftError),
     #[error("network task ended early")]
     Task(#[from] tokio::task::JoinError),
 }
@@ -77,8 +69,7 @@ pub enum DnsError {
 #[derive(Debug)]
 pub struct DnsServer {
     addresses: Vec<SocketAddr>,
-    /// Dropping the set ends its tasks.
-    _tasks: JoinSet<()>,
+    _listeners: Listeners<Shared>,
 }
 
 /// What every question needs.
@@ -90,9 +81,6 @@ struct Shared {
     /// The zone of the newest snapshot seen, with that snapshot to compare.
     zone: Mutex<(Arc<ServiceSnapshot>, Arc<Zone>)>,
     forwarder: Forwarder,
-    room: Arc<Semaphore>,
-    forwarded: Arc<Turns>,
-    connections: Arc<Turns>,
 }
 
 impl DnsServer {
@@ -104,50 +92,34 @@ impl DnsServer {
         if let IpAddr::V4(address) = config.listen.ip() {
             tokio::task::spawn_blocking(move || own_address(address)).await?.map_err(|source| DnsError::Address { address, source })?;
         }
+        let own: Vec<SocketAddr> = std::iter::once(config.listen).chain(config.also_listen).collect();
+        let upstreams = match config.resolv_conf {
+            Some(file) if config.upstreams.is_empty() => Servers::Named { file, except: own.clone() },
+            _ => Servers::These(config.upstreams),
+        };
         let first = services.borrow().clone();
         let zone = Arc::new(Zone::new(&config.domain, Arc::clone(&first)));
-        let shared = Arc::new(Shared {
-            domain: config.domain.clone(),
+        let mut listeners = Listeners::new(Shared {
+            domain: config.domain,
             ttl_seconds: config.ttl_seconds,
             services,
             zone: Mutex::new((first, zone)),
-            forwarder: Forwarder::new(config.upstreams.clone()),
-            room: Arc::new(Semaphore::new(QUESTIONS_MAX)),
-            forwarded: {
-                let (all, each) = forwarded_max();
-                Turns::new(all, each)
-            },
-            connections: Turns::new(CONNECTIONS_MAX.0, CONNECTIONS_MAX.1),
+            forwarder: Forwarder::new(Upstreams::new(upstreams)),
         });
-        let mut server = DnsServer { addresses: Vec::new(), _tasks: JoinSet::new() };
-        for address in std::iter::once(config.listen).chain(config.also_listen) {
-            server.listen(address, &shared).await.map_err(|source| DnsError::Listen { address, source })?;
+        let mut addresses = Vec::new();
+        for address in own {
+            let failed = |source| DnsError::Listen { address, source };
+            let sockets = Sockets::bind(address).map_err(failed)?;
+            addresses.push(sockets.address);
+            listeners.add(sockets).map_err(failed)?;
         }
-        Ok(server)
+        Ok(DnsServer { addresses, _listeners: listeners })
     }
 
     /// Where it listens, with the ports really bound.
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
-
-    async fn listen(&mut self, address: SocketAddr, shared: &Arc<Shared>) -> io::Result<()> {
-        let listener = TcpListener::bind(address).await?;
-        let bound = listener.local_addr()?;
-        let socket = Arc::new(UdpSocket::bind(bound).await?);
-        self._tasks.spawn(serve_udp(socket, Arc::clone(shared)));
-        self._tasks.spawn(serve_tcp(listener, Arc::clone(shared)));
-        self.addresses.push(bound);
-        Ok(())
-    }
-}
-
-/// How many questions may wait for other servers: all, and those of one client. Each has sockets, and the process has other uses for
-/// descriptors.
-fn forwarded_max() -> (usize, usize) {
-    let descriptors = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft);
-    let all = usize::try_from((descriptors / 8).min(FORWARDED_MAX)).unwrap_or(1).max(4);
-    (all, all / 4 * 3)
 }
 
 /// Puts the address on the loopback link, unless the node has it. Its scope keeps masquerading from choosing it as a source.
@@ -164,73 +136,22 @@ fn own_address(address: Ipv4Addr) -> Result<(), NetlinkError> {
     links.add_address(loopback, Cidr::host(address), AddressScope::Host)
 }
 
-async fn serve_udp(socket: Arc<UdpSocket>, shared: Arc<Shared>) {
-    let mut buffer = vec![0; 65_535];
-    loop {
-        let Ok(room) = Arc::clone(&shared.room).acquire_owned().await else { return };
-        // An error here is about an earlier answer that nobody received.
-        let Ok((length, from)) = socket.recv_from(&mut buffer).await else { continue };
-        let Ok(query) = Message::from_vec(&buffer[..length]) else { continue };
-        let (socket, shared) = (Arc::clone(&socket), Arc::clone(&shared));
-        tokio::spawn(async move {
-            let reply = shared.answer(&query, from.ip(), Some(room)).await;
-            if let Some(bytes) = answer::encode(&query, &reply, true) {
-                let _ = socket.send_to(&bytes, from).await;
-            }
-        });
+impl Answers for Shared {
+    async fn answer(&self, asked: Asked) -> Option<Vec<u8>> {
+        let query = Message::from_vec(&asked.bytes).ok()?;
+        let reply = self.reply(&query, asked.client, asked.room).await;
+        answer::encode(&query, &reply, asked.by == Transport::Udp)
     }
-}
-
-async fn serve_tcp(listener: TcpListener, shared: Arc<Shared>) {
-    loop {
-        match listener.accept().await {
-            Ok((stream, from)) => {
-                // Closed at once when he has too many.
-                let Some(turn) = shared.connections.take(from.ip()) else { continue };
-                let shared = Arc::clone(&shared);
-                tokio::spawn(async move {
-                    let _ = serve_stream(stream, from.ip(), &shared).await;
-                    drop(turn);
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "A DNS connection could not be accepted");
-                // Usually all descriptors are in use: without a pause this would spin.
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        }
-    }
-}
-
-async fn serve_stream(mut stream: TcpStream, client: IpAddr, shared: &Shared) -> io::Result<()> {
-    while let Ok(read) = timeout(IDLE_MAX, forward::read_framed(&mut stream)).await {
-        let query = Message::from_vec(&read?).map_err(io::Error::other)?;
-        let reply = shared.answer(&query, client, None).await;
-        if let Some(bytes) = answer::encode(&query, &reply, false) {
-            forward::write_framed(&mut stream, &bytes).await?;
-        }
-    }
-    Ok(())
 }
 
 impl Shared {
     /// The answer. Before it waits for other servers it gives up its room, so that the cluster's own names are always answered.
-    async fn answer(&self, query: &Message, client: IpAddr, room: Option<OwnedSemaphorePermit>) -> Message {
-        let decision = match answer::decide(&self.zone(), query, self.ttl_seconds) {
-            Decision::Reply(reply) => return reply,
-            waits => waits,
-        };
-        let Some(_turn) = self.forwarded.take(client) else {
-            let mut reply = answer::reply_to(query);
-            reply.metadata.response_code = ResponseCode::Refused;
-            return reply;
-        };
-        drop(room);
-        match decision {
+    async fn reply(&self, query: &Message, client: IpAddr, room: Option<OwnedSemaphorePermit>) -> Message {
+        match answer::decide(&self.zone(), query, self.ttl_seconds) {
             Decision::Reply(reply) => reply,
-            Decision::Forward => self.forwarder.ask(query).await.unwrap_or_else(|| {
+            Decision::Forward => self.forwarder.ask(query, client, room).await.unwrap_or_else(|code| {
                 let mut reply = answer::reply_to(query);
-                reply.metadata.response_code = ResponseCode::ServFail;
+                reply.metadata.response_code = code;
                 reply
             }),
             Decision::Follow { mut reply, target, kind } => {
@@ -239,10 +160,14 @@ impl Shared {
                 question.add_query(Query::query(target, kind));
                 // An alias may name another Service, but a chain of aliases is followed by whoever is asked next.
                 let found = match answer::decide(&self.zone(), &question, self.ttl_seconds) {
-                    Decision::Reply(inner) | Decision::Follow { reply: inner, .. } => Some(inner),
-                    Decision::Forward => self.forwarder.ask(&question).await,
+                    Decision::Reply(inner) | Decision::Follow { reply: inner, .. } => Ok(inner),
+                    Decision::Forward => self.forwarder.ask(&question, client, room).await,
                 };
-                reply.answers.extend(found.into_iter().flat_map(|inner| inner.answers));
+                match found {
+                    Ok(inner) => reply.answers.extend(inner.answers),
+                    // The client may try again; without this it would believe that the target has no such record.
+                    Err(code) => reply.metadata.response_code = code,
+                }
                 reply
             }
         }
@@ -263,9 +188,16 @@ mod tests {
     use std::collections::BTreeMap;
 
     use hickory_proto::rr::{Name, RecordType};
+    use tokio::net::{TcpStream, UdpSocket};
 
     use super::*;
-    use crate::{Service, ServiceKey};
+    use crate::{
+        Service, ServiceKey,
+        dns::{
+            listen::CONNECTIONS_MAX,
+            upstream::{WAITING_MAX, read_framed, write_framed},
+        },
+    };
 
     fn question(id: u16, name: &str) -> Vec<u8> {
         let mut query = Message::query();
@@ -290,7 +222,7 @@ mod tests {
     async fn questions_that_wait_for_others_hold_up_nobody() {
         let (_server, address, _silent) = start().await;
         let client = UdpSocket::bind("127.0.0.1:0").await.unwrap();
-        for id in 0..u16::try_from(forwarded_max().1).unwrap() {
+        for id in 0..u16::try_from(WAITING_MAX.1).unwrap() {
             client.send_to(&question(id, &format!("n{id}.example.test.")), address).await.unwrap();
             tokio::task::yield_now().await;
         }
@@ -309,10 +241,10 @@ mod tests {
             streams.push(TcpStream::connect(address).await.unwrap());
         }
         let mut last = streams.pop().unwrap();
-        assert!(forward::read_framed(&mut last).await.is_err(), "closed at once");
+        assert!(read_framed(&mut last).await.is_err(), "closed at once");
         let first = &mut streams[0];
-        forward::write_framed(first, &question(1, "web.shop.svc.cluster.local.")).await.unwrap();
-        let answer = Message::from_vec(&forward::read_framed(first).await.unwrap()).unwrap();
+        write_framed(first, &question(1, "web.shop.svc.cluster.local.")).await.unwrap();
+        let answer = Message::from_vec(&read_framed(first).await.unwrap()).unwrap();
         assert_eq!(answer.answers.len(), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! Who may occupy the server: one client takes a part, never all of it.
+//! Who may occupy the server: one client takes a part, never all of it. A turn is had at once or not at all, a place is waited for.
 
 use std::{
     collections::HashMap,
@@ -7,6 +7,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// A number of turns, of which each client may hold some at a time.
 #[derive(Debug)]
@@ -62,9 +63,72 @@ impl Drop for Turn {
     }
 }
 
+/// Places that are waited for, of which each client may hold some at a time.
+#[derive(Debug)]
+pub(crate) struct Places {
+    all: Arc<Semaphore>,
+    each_max: usize,
+    by_client: Mutex<HashMap<IpAddr, Weak<Semaphore>>>,
+}
+
+/// Given back when dropped.
+#[derive(Debug)]
+pub(crate) struct Place {
+    _own: OwnedSemaphorePermit,
+    _of_all: OwnedSemaphorePermit,
+}
+
+impl Places {
+    pub(crate) fn new(all_max: usize, each_max: usize) -> Places {
+        Places { all: Arc::new(Semaphore::new(all_max)), each_max, by_client: Mutex::default() }
+    }
+
+    /// A place for this client, when he and all others hold few enough.
+    pub(crate) async fn wait(&self, client: IpAddr) -> Place {
+        let own = self.own(client).acquire_owned().await.expect("nobody closes it");
+        let of_all = Arc::clone(&self.all).acquire_owned().await.expect("nobody closes it");
+        Place { _own: own, _of_all: of_all }
+    }
+
+    /// The client's share; it lives as long as something of it is held or waited for.
+    fn own(&self, client: IpAddr) -> Arc<Semaphore> {
+        let mut by_client = self.by_client.lock();
+        if let Some(own) = by_client.get(&client).and_then(Weak::upgrade) {
+            return own;
+        }
+        by_client.retain(|_, own| own.strong_count() > 0);
+        let own = Arc::new(Semaphore::new(self.each_max));
+        by_client.insert(client, Arc::downgrade(&own));
+        own
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_place_is_waited_for() {
+        let places = Places::new(4, 3);
+        let client = |n: u8| IpAddr::from([10, 0, 0, n]);
+        let greedy = [places.wait(client(1)).await, places.wait(client(1)).await, places.wait(client(1)).await];
+        let (mut fourth, other) = (Box::pin(places.wait(client(1))), places.wait(client(2)).await);
+        assert!(futures_now(&mut fourth).await.is_none(), "there is a place, but not for this client");
+        drop(other);
+        drop(greedy);
+        drop(fourth.await);
+        drop(places.wait(client(3)).await);
+        assert_eq!(places.by_client.lock().len(), 1, "who is gone is forgotten");
+    }
+
+    /// What a future has to say at once.
+    async fn futures_now<T>(future: &mut (impl Future<Output = T> + Unpin)) -> Option<T> {
+        tokio::select! {
+            biased;
+            output = future => Some(output),
+            () = std::future::ready(()) => None,
+        }
+    }
 
     #[test]
     fn one_client_leaves_turns_to_others() {

@@ -3,6 +3,8 @@
 //! Everything lives in namespaces without a name, so it is gone when the test process ends, however it ends.
 #![allow(dead_code, reason = "each test file uses a part of it")]
 
+pub(crate) mod dns;
+
 use std::{
     collections::BTreeMap,
     future::Future,
@@ -22,7 +24,7 @@ use trierarch_network::{
 
 pub(crate) const OUTSIDE: Ipv4Addr = Ipv4Addr::new(10, 131, 0, 50);
 pub(crate) const BRIDGE: &str = "tritest0";
-const PATIENCE: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A network namespace to run things in.
 #[derive(Clone)]
@@ -83,8 +85,8 @@ impl Space {
 
     pub(crate) fn connect(&self, to: Ipv4Addr, port: u16) -> io::Result<TcpStream> {
         self.run(|| {
-            let stream = TcpStream::connect_timeout(&SocketAddr::from((to, port)), PATIENCE)?;
-            stream.set_read_timeout(Some(PATIENCE))?;
+            let stream = TcpStream::connect_timeout(&SocketAddr::from((to, port)), TIMEOUT)?;
+            stream.set_read_timeout(Some(TIMEOUT))?;
             Ok(stream)
         })
     }
@@ -104,7 +106,7 @@ impl Space {
 
     pub(crate) fn udp_socket(&self) -> UdpSocket {
         let socket = self.run(|| UdpSocket::bind("0.0.0.0:0").unwrap());
-        socket.set_read_timeout(Some(PATIENCE)).unwrap();
+        socket.set_read_timeout(Some(TIMEOUT)).unwrap();
         socket
     }
 }

@@ -357,20 +357,25 @@ impl Inner {
     }
 
     /// Takes over what an earlier agent left.
-    pub(super) fn adopt_all(self: &Arc<Self>) {
-        let Ok(entries) = std::fs::read_dir(&self.config.root_dir) else { return };
+    ///
+    /// # Errors
+    /// Something cannot be read: what runs there would otherwise be given up.
+    pub(super) fn adopt_all(self: &Arc<Self>) -> Result<()> {
+        let entries = std::fs::read_dir(&self.config.root_dir).map_err(Error::io("listing", &self.config.root_dir))?;
         for entry in entries.filter_map(std::result::Result::ok).filter(|entry| entry.path().is_dir()) {
-            self.adopt(&entry.path());
+            self.adopt(&entry.path())?;
         }
+        Ok(())
     }
 
-    fn adopt(self: &Arc<Self>, dir: &Path) {
-        let Some(stored) = records::load::<Stored<SandboxSpec>>(&dir.join("sandbox.json")) else {
+    fn adopt(self: &Arc<Self>, dir: &Path) -> Result<()> {
+        let Some(stored) = records::load::<Stored<SandboxSpec>>(&dir.join("sandbox.json"))? else {
             tracing::warn!(path = %dir.display(), "A directory without a sandbox was removed");
             let _ = std::fs::remove_dir_all(dir);
-            return;
+            return Ok(());
         };
-        let shim_pid = std::fs::read_to_string(dir.join("ready")).ok().and_then(|text| text.trim().parse().ok());
+        let ready = records::contents(&dir.join("ready"))?;
+        let shim_pid = ready.and_then(|text| String::from_utf8_lossy(&text).trim().parse().ok());
         let sandbox = Arc::new(Sandbox {
             dir: dir.to_path_buf(),
             spec: Arc::new(stored.spec),
@@ -382,7 +387,7 @@ impl Inner {
         let id = sandbox.spec.id.clone();
         let events = if dir.join(SOCKET).exists() { self.subscribe(&sandbox).ok() } else { None };
         self.sandboxes.lock().insert(id.clone(), sandbox.clone());
-        self.adopt_containers(&sandbox);
+        self.adopt_containers(&sandbox)?;
         match events {
             // An agent that ended in the middle of a creation: nobody knows of this sandbox.
             Some(_) if shim_pid.is_none() => {
@@ -409,13 +414,18 @@ impl Inner {
         }
         let state = sandbox.status().state;
         tracing::info!(pod = %id, adopted = state == SandboxState::Ready, "A sandbox was found");
+        Ok(())
     }
 
-    fn adopt_containers(&self, sandbox: &Sandbox) {
-        let Ok(entries) = std::fs::read_dir(sandbox.dir.join("c")) else { return };
+    fn adopt_containers(&self, sandbox: &Sandbox) -> Result<()> {
+        let containers = sandbox.dir.join("c");
+        let entries = match std::fs::read_dir(&containers) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+            entries => entries.map_err(Error::io("listing", &containers))?,
+        };
         for entry in entries.filter_map(std::result::Result::ok) {
             let dir = entry.path();
-            let Some(stored) = records::load::<Stored<crate::spec::ContainerSpec>>(&dir.join("container.json")) else { continue };
+            let Some(stored) = records::load::<Stored<crate::spec::ContainerSpec>>(&dir.join("container.json"))? else { continue };
             let (started, exit) = (records::started(&dir), records::exit(&dir));
             let state = match (&started, &exit) {
                 (_, Some(_)) => ContainerState::Exited,
@@ -438,6 +448,7 @@ impl Inner {
             };
             self.containers.lock().insert(container.spec.id.clone(), Arc::new(container));
         }
+        Ok(())
     }
 }
 

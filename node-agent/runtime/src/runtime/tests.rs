@@ -70,6 +70,23 @@ fn a_failed_sandbox_leaves_nothing() {
     assert!(matches!(world.runtime.create_sandbox(World::spec()), Err(Error::AlreadyExists { .. })));
 }
 
+/// Root reads every file whatever its mode, but no link that leads to itself.
+#[test]
+fn a_sandbox_that_cannot_be_read_is_not_removed() {
+    let world = World::new("unreadable");
+    world.runtime.create_sandbox(World::spec()).unwrap();
+    let (state, aside) = (world.dir.path().join("state"), world.dir.path().join("aside"));
+    for file in ["sandbox.json", "ready"] {
+        let path = state.join("pod").join(file);
+        std::fs::rename(&path, &aside).unwrap();
+        std::os::unix::fs::symlink(&path, &path).unwrap();
+        let config = RuntimeConfig { root_dir: state.clone(), cgroup_parent: "tritest-unit-later".into(), sys: world.fake.clone() };
+        assert!(matches!(Runtime::new(config), Err(Error::Io { .. })), "{file}");
+        std::fs::rename(&aside, &path).unwrap();
+    }
+    assert!(world.runtime.sandbox("pod").is_ok());
+}
+
 #[test]
 fn a_failed_container_can_be_made_again() {
     let world = World::new("container");

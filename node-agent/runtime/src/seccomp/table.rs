@@ -348,375 +348,89 @@ pub(super) const BY_CAPABILITY: &[(Capability, &[&str])] = &[
     (Capability::CAP_PERFMON, &["perf_event_open"]),
 ];
 
-const COMMON: &[(&str, i64)] = &[
-    ("accept", libc::SYS_accept),
-    ("accept4", libc::SYS_accept4),
-    ("acct", libc::SYS_acct),
-    ("add_key", libc::SYS_add_key),
-    ("adjtimex", libc::SYS_adjtimex),
-    ("bind", libc::SYS_bind),
-    ("bpf", libc::SYS_bpf),
-    ("brk", libc::SYS_brk),
-    ("capget", libc::SYS_capget),
-    ("capset", libc::SYS_capset),
-    ("chdir", libc::SYS_chdir),
-    ("chroot", libc::SYS_chroot),
-    ("clock_adjtime", libc::SYS_clock_adjtime),
-    ("clock_getres", libc::SYS_clock_getres),
-    ("clock_gettime", libc::SYS_clock_gettime),
-    ("clock_nanosleep", libc::SYS_clock_nanosleep),
-    ("clock_settime", libc::SYS_clock_settime),
-    ("clone", libc::SYS_clone),
-    ("clone3", libc::SYS_clone3),
-    ("close", libc::SYS_close),
-    ("close_range", libc::SYS_close_range),
-    ("connect", libc::SYS_connect),
-    ("copy_file_range", libc::SYS_copy_file_range),
-    ("delete_module", libc::SYS_delete_module),
-    ("dup", libc::SYS_dup),
-    ("dup3", libc::SYS_dup3),
-    ("epoll_create1", libc::SYS_epoll_create1),
-    ("epoll_ctl", libc::SYS_epoll_ctl),
-    ("epoll_pwait", libc::SYS_epoll_pwait),
-    ("epoll_pwait2", libc::SYS_epoll_pwait2),
-    ("eventfd2", libc::SYS_eventfd2),
-    ("execve", libc::SYS_execve),
-    ("execveat", libc::SYS_execveat),
-    ("exit", libc::SYS_exit),
-    ("exit_group", libc::SYS_exit_group),
-    ("faccessat", libc::SYS_faccessat),
-    ("faccessat2", libc::SYS_faccessat2),
-    ("fadvise64", libc::SYS_fadvise64),
-    ("fallocate", libc::SYS_fallocate),
-    ("fanotify_init", libc::SYS_fanotify_init),
-    ("fanotify_mark", libc::SYS_fanotify_mark),
-    ("fchdir", libc::SYS_fchdir),
-    ("fchmod", libc::SYS_fchmod),
-    ("fchmodat", libc::SYS_fchmodat),
-    ("fchown", libc::SYS_fchown),
-    ("fchownat", libc::SYS_fchownat),
-    ("fcntl", libc::SYS_fcntl),
-    ("fdatasync", libc::SYS_fdatasync),
-    ("fgetxattr", libc::SYS_fgetxattr),
-    ("finit_module", libc::SYS_finit_module),
-    ("flistxattr", libc::SYS_flistxattr),
-    ("flock", libc::SYS_flock),
-    ("fremovexattr", libc::SYS_fremovexattr),
-    ("fsconfig", libc::SYS_fsconfig),
-    ("fsetxattr", libc::SYS_fsetxattr),
-    ("fsmount", libc::SYS_fsmount),
-    ("fsopen", libc::SYS_fsopen),
-    ("fspick", libc::SYS_fspick),
-    ("fstat", libc::SYS_fstat),
-    ("fstatfs", libc::SYS_fstatfs),
-    ("fsync", libc::SYS_fsync),
-    ("ftruncate", libc::SYS_ftruncate),
-    ("futex", libc::SYS_futex),
-    ("futex_waitv", libc::SYS_futex_waitv),
-    ("get_mempolicy", libc::SYS_get_mempolicy),
-    ("get_robust_list", libc::SYS_get_robust_list),
-    ("getcpu", libc::SYS_getcpu),
-    ("getcwd", libc::SYS_getcwd),
-    ("getdents64", libc::SYS_getdents64),
-    ("getegid", libc::SYS_getegid),
-    ("geteuid", libc::SYS_geteuid),
-    ("getgid", libc::SYS_getgid),
-    ("getgroups", libc::SYS_getgroups),
-    ("getitimer", libc::SYS_getitimer),
-    ("getpeername", libc::SYS_getpeername),
-    ("getpgid", libc::SYS_getpgid),
-    ("getpid", libc::SYS_getpid),
-    ("getppid", libc::SYS_getppid),
-    ("getpriority", libc::SYS_getpriority),
-    ("getrandom", libc::SYS_getrandom),
-    ("getresgid", libc::SYS_getresgid),
-    ("getresuid", libc::SYS_getresuid),
-    ("getrusage", libc::SYS_getrusage),
-    ("getsid", libc::SYS_getsid),
-    ("getsockname", libc::SYS_getsockname),
-    ("getsockopt", libc::SYS_getsockopt),
-    ("gettid", libc::SYS_gettid),
-    ("gettimeofday", libc::SYS_gettimeofday),
-    ("getuid", libc::SYS_getuid),
-    ("getxattr", libc::SYS_getxattr),
-    ("init_module", libc::SYS_init_module),
-    ("inotify_add_watch", libc::SYS_inotify_add_watch),
-    ("inotify_init1", libc::SYS_inotify_init1),
-    ("inotify_rm_watch", libc::SYS_inotify_rm_watch),
-    ("io_cancel", libc::SYS_io_cancel),
-    ("io_destroy", libc::SYS_io_destroy),
-    ("io_getevents", libc::SYS_io_getevents),
-    ("io_setup", libc::SYS_io_setup),
-    ("io_submit", libc::SYS_io_submit),
-    ("io_uring_enter", libc::SYS_io_uring_enter),
-    ("io_uring_register", libc::SYS_io_uring_register),
-    ("io_uring_setup", libc::SYS_io_uring_setup),
-    ("ioctl", libc::SYS_ioctl),
-    ("ioprio_get", libc::SYS_ioprio_get),
-    ("ioprio_set", libc::SYS_ioprio_set),
-    ("kcmp", libc::SYS_kcmp),
-    ("kexec_file_load", libc::SYS_kexec_file_load),
-    ("kexec_load", libc::SYS_kexec_load),
-    ("keyctl", libc::SYS_keyctl),
-    ("kill", libc::SYS_kill),
-    ("landlock_add_rule", libc::SYS_landlock_add_rule),
-    ("landlock_create_ruleset", libc::SYS_landlock_create_ruleset),
-    ("landlock_restrict_self", libc::SYS_landlock_restrict_self),
-    ("lgetxattr", libc::SYS_lgetxattr),
-    ("linkat", libc::SYS_linkat),
-    ("listen", libc::SYS_listen),
-    ("listxattr", libc::SYS_listxattr),
-    ("llistxattr", libc::SYS_llistxattr),
-    ("lookup_dcookie", libc::SYS_lookup_dcookie),
-    ("lremovexattr", libc::SYS_lremovexattr),
-    ("lseek", libc::SYS_lseek),
-    ("lsetxattr", libc::SYS_lsetxattr),
-    ("madvise", libc::SYS_madvise),
-    ("mbind", libc::SYS_mbind),
-    ("membarrier", libc::SYS_membarrier),
-    ("memfd_create", libc::SYS_memfd_create),
-    ("memfd_secret", libc::SYS_memfd_secret),
-    ("migrate_pages", libc::SYS_migrate_pages),
-    ("mincore", libc::SYS_mincore),
-    ("mkdirat", libc::SYS_mkdirat),
-    ("mknodat", libc::SYS_mknodat),
-    ("mlock", libc::SYS_mlock),
-    ("mlock2", libc::SYS_mlock2),
-    ("mlockall", libc::SYS_mlockall),
-    ("mmap", libc::SYS_mmap),
-    ("mount", libc::SYS_mount),
-    ("mount_setattr", libc::SYS_mount_setattr),
-    ("move_mount", libc::SYS_move_mount),
-    ("move_pages", libc::SYS_move_pages),
-    ("mprotect", libc::SYS_mprotect),
-    ("mq_getsetattr", libc::SYS_mq_getsetattr),
-    ("mq_notify", libc::SYS_mq_notify),
-    ("mq_open", libc::SYS_mq_open),
-    ("mq_timedreceive", libc::SYS_mq_timedreceive),
-    ("mq_timedsend", libc::SYS_mq_timedsend),
-    ("mq_unlink", libc::SYS_mq_unlink),
-    ("mremap", libc::SYS_mremap),
-    ("mseal", libc::SYS_mseal),
-    ("msgctl", libc::SYS_msgctl),
-    ("msgget", libc::SYS_msgget),
-    ("msgrcv", libc::SYS_msgrcv),
-    ("msgsnd", libc::SYS_msgsnd),
-    ("msync", libc::SYS_msync),
-    ("munlock", libc::SYS_munlock),
-    ("munlockall", libc::SYS_munlockall),
-    ("munmap", libc::SYS_munmap),
-    ("name_to_handle_at", libc::SYS_name_to_handle_at),
-    ("nanosleep", libc::SYS_nanosleep),
-    ("newfstatat", libc::SYS_newfstatat),
-    ("nfsservctl", libc::SYS_nfsservctl),
-    ("open_by_handle_at", libc::SYS_open_by_handle_at),
-    ("open_tree", libc::SYS_open_tree),
-    ("openat", libc::SYS_openat),
-    ("openat2", libc::SYS_openat2),
-    ("perf_event_open", libc::SYS_perf_event_open),
-    ("personality", libc::SYS_personality),
-    ("pidfd_getfd", libc::SYS_pidfd_getfd),
-    ("pidfd_open", libc::SYS_pidfd_open),
-    ("pidfd_send_signal", libc::SYS_pidfd_send_signal),
-    ("pipe2", libc::SYS_pipe2),
-    ("pivot_root", libc::SYS_pivot_root),
-    ("pkey_alloc", libc::SYS_pkey_alloc),
-    ("pkey_free", libc::SYS_pkey_free),
-    ("pkey_mprotect", libc::SYS_pkey_mprotect),
-    ("ppoll", libc::SYS_ppoll),
-    ("prctl", libc::SYS_prctl),
-    ("pread64", libc::SYS_pread64),
-    ("preadv", libc::SYS_preadv),
-    ("preadv2", libc::SYS_preadv2),
-    ("prlimit64", libc::SYS_prlimit64),
-    ("process_madvise", libc::SYS_process_madvise),
-    ("process_mrelease", libc::SYS_process_mrelease),
-    ("process_vm_readv", libc::SYS_process_vm_readv),
-    ("process_vm_writev", libc::SYS_process_vm_writev),
-    ("pselect6", libc::SYS_pselect6),
-    ("ptrace", libc::SYS_ptrace),
-    ("pwrite64", libc::SYS_pwrite64),
-    ("pwritev", libc::SYS_pwritev),
-    ("pwritev2", libc::SYS_pwritev2),
-    ("quotactl", libc::SYS_quotactl),
-    ("quotactl_fd", libc::SYS_quotactl_fd),
-    ("read", libc::SYS_read),
-    ("readahead", libc::SYS_readahead),
-    ("readlinkat", libc::SYS_readlinkat),
-    ("readv", libc::SYS_readv),
-    ("reboot", libc::SYS_reboot),
-    ("recvfrom", libc::SYS_recvfrom),
-    ("recvmmsg", libc::SYS_recvmmsg),
-    ("recvmsg", libc::SYS_recvmsg),
-    ("remap_file_pages", libc::SYS_remap_file_pages),
-    ("removexattr", libc::SYS_removexattr),
-    ("renameat2", libc::SYS_renameat2),
-    ("request_key", libc::SYS_request_key),
-    ("restart_syscall", libc::SYS_restart_syscall),
-    ("rseq", libc::SYS_rseq),
-    ("rt_sigaction", libc::SYS_rt_sigaction),
-    ("rt_sigpending", libc::SYS_rt_sigpending),
-    ("rt_sigprocmask", libc::SYS_rt_sigprocmask),
-    ("rt_sigqueueinfo", libc::SYS_rt_sigqueueinfo),
-    ("rt_sigreturn", libc::SYS_rt_sigreturn),
-    ("rt_sigsuspend", libc::SYS_rt_sigsuspend),
-    ("rt_sigtimedwait", libc::SYS_rt_sigtimedwait),
-    ("rt_tgsigqueueinfo", libc::SYS_rt_tgsigqueueinfo),
-    ("sched_get_priority_max", libc::SYS_sched_get_priority_max),
-    ("sched_get_priority_min", libc::SYS_sched_get_priority_min),
-    ("sched_getaffinity", libc::SYS_sched_getaffinity),
-    ("sched_getattr", libc::SYS_sched_getattr),
-    ("sched_getparam", libc::SYS_sched_getparam),
-    ("sched_getscheduler", libc::SYS_sched_getscheduler),
-    ("sched_rr_get_interval", libc::SYS_sched_rr_get_interval),
-    ("sched_setaffinity", libc::SYS_sched_setaffinity),
-    ("sched_setattr", libc::SYS_sched_setattr),
-    ("sched_setparam", libc::SYS_sched_setparam),
-    ("sched_setscheduler", libc::SYS_sched_setscheduler),
-    ("sched_yield", libc::SYS_sched_yield),
-    ("seccomp", libc::SYS_seccomp),
-    ("semctl", libc::SYS_semctl),
-    ("semget", libc::SYS_semget),
-    ("semop", libc::SYS_semop),
-    ("semtimedop", libc::SYS_semtimedop),
-    ("sendfile", libc::SYS_sendfile),
-    ("sendmmsg", libc::SYS_sendmmsg),
-    ("sendmsg", libc::SYS_sendmsg),
-    ("sendto", libc::SYS_sendto),
-    ("set_mempolicy", libc::SYS_set_mempolicy),
-    ("set_mempolicy_home_node", libc::SYS_set_mempolicy_home_node),
-    ("set_robust_list", libc::SYS_set_robust_list),
-    ("set_tid_address", libc::SYS_set_tid_address),
-    ("setdomainname", libc::SYS_setdomainname),
-    ("setfsgid", libc::SYS_setfsgid),
-    ("setfsuid", libc::SYS_setfsuid),
-    ("setgid", libc::SYS_setgid),
-    ("setgroups", libc::SYS_setgroups),
-    ("sethostname", libc::SYS_sethostname),
-    ("setitimer", libc::SYS_setitimer),
-    ("setns", libc::SYS_setns),
-    ("setpgid", libc::SYS_setpgid),
-    ("setpriority", libc::SYS_setpriority),
-    ("setregid", libc::SYS_setregid),
-    ("setresgid", libc::SYS_setresgid),
-    ("setresuid", libc::SYS_setresuid),
-    ("setreuid", libc::SYS_setreuid),
-    ("setsid", libc::SYS_setsid),
-    ("setsockopt", libc::SYS_setsockopt),
-    ("settimeofday", libc::SYS_settimeofday),
-    ("setuid", libc::SYS_setuid),
-    ("setxattr", libc::SYS_setxattr),
-    ("shmat", libc::SYS_shmat),
-    ("shmctl", libc::SYS_shmctl),
-    ("shmdt", libc::SYS_shmdt),
-    ("shmget", libc::SYS_shmget),
-    ("shutdown", libc::SYS_shutdown),
-    ("sigaltstack", libc::SYS_sigaltstack),
-    ("signalfd4", libc::SYS_signalfd4),
-    ("socket", libc::SYS_socket),
-    ("socketpair", libc::SYS_socketpair),
-    ("splice", libc::SYS_splice),
-    ("statfs", libc::SYS_statfs),
-    ("statx", libc::SYS_statx),
-    ("swapoff", libc::SYS_swapoff),
-    ("swapon", libc::SYS_swapon),
-    ("symlinkat", libc::SYS_symlinkat),
-    ("sync", libc::SYS_sync),
-    ("syncfs", libc::SYS_syncfs),
-    ("sysinfo", libc::SYS_sysinfo),
-    ("syslog", libc::SYS_syslog),
-    ("tee", libc::SYS_tee),
-    ("tgkill", libc::SYS_tgkill),
-    ("timer_create", libc::SYS_timer_create),
-    ("timer_delete", libc::SYS_timer_delete),
-    ("timer_getoverrun", libc::SYS_timer_getoverrun),
-    ("timer_gettime", libc::SYS_timer_gettime),
-    ("timer_settime", libc::SYS_timer_settime),
-    ("timerfd_create", libc::SYS_timerfd_create),
-    ("timerfd_gettime", libc::SYS_timerfd_gettime),
-    ("timerfd_settime", libc::SYS_timerfd_settime),
-    ("times", libc::SYS_times),
-    ("tkill", libc::SYS_tkill),
-    ("truncate", libc::SYS_truncate),
-    ("umask", libc::SYS_umask),
-    ("umount2", libc::SYS_umount2),
-    ("uname", libc::SYS_uname),
-    ("unlinkat", libc::SYS_unlinkat),
-    ("unshare", libc::SYS_unshare),
-    ("userfaultfd", libc::SYS_userfaultfd),
-    ("utimensat", libc::SYS_utimensat),
-    ("vhangup", libc::SYS_vhangup),
-    ("vmsplice", libc::SYS_vmsplice),
-    ("wait4", libc::SYS_wait4),
-    ("waitid", libc::SYS_waitid),
-    ("write", libc::SYS_write),
-    ("writev", libc::SYS_writev),
-];
+/// Rows of names and numbers, from the names of the numbers in `libc`.
+macro_rules! rows {
+    ($($number:ident)*) => { &[$((stringify!($number).split_at("SYS_".len()).1, libc::$number)),*] };
+}
+
+const COMMON: &[(&str, i64)] = rows! {
+    SYS_accept SYS_accept4 SYS_acct SYS_add_key SYS_adjtimex
+    SYS_bind SYS_bpf SYS_brk
+    SYS_capget SYS_capset SYS_chdir SYS_chroot SYS_clock_adjtime SYS_clock_getres SYS_clock_gettime SYS_clock_nanosleep SYS_clock_settime
+    SYS_clone SYS_clone3 SYS_close SYS_close_range SYS_connect SYS_copy_file_range
+    SYS_delete_module SYS_dup SYS_dup3
+    SYS_epoll_create1 SYS_epoll_ctl SYS_epoll_pwait SYS_epoll_pwait2 SYS_eventfd2 SYS_execve SYS_execveat SYS_exit SYS_exit_group
+    SYS_faccessat SYS_faccessat2 SYS_fadvise64 SYS_fallocate SYS_fanotify_init SYS_fanotify_mark SYS_fchdir SYS_fchmod SYS_fchmodat
+    SYS_fchown SYS_fchownat SYS_fcntl SYS_fdatasync SYS_fgetxattr SYS_finit_module SYS_flistxattr SYS_flock SYS_fremovexattr SYS_fsconfig
+    SYS_fsetxattr SYS_fsmount SYS_fsopen SYS_fspick SYS_fstat SYS_fstatfs SYS_fsync SYS_ftruncate SYS_futex SYS_futex_waitv
+    SYS_get_mempolicy SYS_get_robust_list SYS_getcpu SYS_getcwd SYS_getdents64 SYS_getegid SYS_geteuid SYS_getgid SYS_getgroups
+    SYS_getitimer SYS_getpeername SYS_getpgid SYS_getpid SYS_getppid SYS_getpriority SYS_getrandom SYS_getresgid SYS_getresuid SYS_getrusage
+    SYS_getsid SYS_getsockname SYS_getsockopt SYS_gettid SYS_gettimeofday SYS_getuid SYS_getxattr
+    SYS_init_module SYS_inotify_add_watch SYS_inotify_init1 SYS_inotify_rm_watch SYS_io_cancel SYS_io_destroy SYS_io_getevents SYS_io_setup
+    SYS_io_submit SYS_io_uring_enter SYS_io_uring_register SYS_io_uring_setup SYS_ioctl SYS_ioprio_get SYS_ioprio_set
+    SYS_kcmp SYS_kexec_file_load SYS_kexec_load SYS_keyctl SYS_kill
+    SYS_landlock_add_rule SYS_landlock_create_ruleset SYS_landlock_restrict_self SYS_lgetxattr SYS_linkat SYS_listen SYS_listxattr
+    SYS_llistxattr SYS_lookup_dcookie SYS_lremovexattr SYS_lseek SYS_lsetxattr
+    SYS_madvise SYS_mbind SYS_membarrier SYS_memfd_create SYS_memfd_secret SYS_migrate_pages SYS_mincore SYS_mkdirat SYS_mknodat SYS_mlock
+    SYS_mlock2 SYS_mlockall SYS_mmap SYS_mount SYS_mount_setattr SYS_move_mount SYS_move_pages SYS_mprotect SYS_mq_getsetattr SYS_mq_notify
+    SYS_mq_open SYS_mq_timedreceive SYS_mq_timedsend SYS_mq_unlink SYS_mremap SYS_mseal SYS_msgctl SYS_msgget SYS_msgrcv SYS_msgsnd
+    SYS_msync SYS_munlock SYS_munlockall SYS_munmap
+    SYS_name_to_handle_at SYS_nanosleep SYS_newfstatat SYS_nfsservctl
+    SYS_open_by_handle_at SYS_open_tree SYS_openat SYS_openat2
+    SYS_perf_event_open SYS_personality SYS_pidfd_getfd SYS_pidfd_open SYS_pidfd_send_signal SYS_pipe2 SYS_pivot_root SYS_pkey_alloc
+    SYS_pkey_free SYS_pkey_mprotect SYS_ppoll SYS_prctl SYS_pread64 SYS_preadv SYS_preadv2 SYS_prlimit64 SYS_process_madvise
+    SYS_process_mrelease SYS_process_vm_readv SYS_process_vm_writev SYS_pselect6 SYS_ptrace SYS_pwrite64 SYS_pwritev SYS_pwritev2
+    SYS_quotactl SYS_quotactl_fd
+    SYS_read SYS_readahead SYS_readlinkat SYS_readv SYS_reboot SYS_recvfrom SYS_recvmmsg SYS_recvmsg SYS_remap_file_pages SYS_removexattr
+    SYS_renameat2 SYS_request_key SYS_restart_syscall SYS_rseq SYS_rt_sigaction SYS_rt_sigpending SYS_rt_sigprocmask SYS_rt_sigqueueinfo
+    SYS_rt_sigreturn SYS_rt_sigsuspend SYS_rt_sigtimedwait SYS_rt_tgsigqueueinfo
+    SYS_sched_get_priority_max SYS_sched_get_priority_min SYS_sched_getaffinity SYS_sched_getattr SYS_sched_getparam SYS_sched_getscheduler
+    SYS_sched_rr_get_interval SYS_sched_setaffinity SYS_sched_setattr SYS_sched_setparam SYS_sched_setscheduler SYS_sched_yield SYS_seccomp
+    SYS_semctl SYS_semget SYS_semop SYS_semtimedop SYS_sendfile SYS_sendmmsg SYS_sendmsg SYS_sendto SYS_set_mempolicy
+    SYS_set_mempolicy_home_node SYS_set_robust_list SYS_set_tid_address SYS_setdomainname SYS_setfsgid SYS_setfsuid SYS_setgid SYS_setgroups
+    SYS_sethostname SYS_setitimer SYS_setns SYS_setpgid SYS_setpriority SYS_setregid SYS_setresgid SYS_setresuid SYS_setreuid SYS_setsid
+    SYS_setsockopt SYS_settimeofday SYS_setuid SYS_setxattr SYS_shmat SYS_shmctl SYS_shmdt SYS_shmget SYS_shutdown SYS_sigaltstack
+    SYS_signalfd4 SYS_socket SYS_socketpair SYS_splice SYS_statfs SYS_statx SYS_swapoff SYS_swapon SYS_symlinkat SYS_sync SYS_syncfs
+    SYS_sysinfo SYS_syslog
+    SYS_tee SYS_tgkill SYS_timer_create SYS_timer_delete SYS_timer_getoverrun SYS_timer_gettime SYS_timer_settime SYS_timerfd_create
+    SYS_timerfd_gettime SYS_timerfd_settime SYS_times SYS_tkill SYS_truncate
+    SYS_umask SYS_umount2 SYS_uname SYS_unlinkat SYS_unshare SYS_userfaultfd SYS_utimensat
+    SYS_vhangup SYS_vmsplice
+    SYS_wait4 SYS_waitid SYS_write SYS_writev
+};
 
 #[cfg(target_arch = "x86_64")]
-const ARCHITECTURE: &[(&str, i64)] = &[
-    ("_sysctl", libc::SYS__sysctl),
-    ("access", libc::SYS_access),
-    ("afs_syscall", libc::SYS_afs_syscall),
-    ("alarm", libc::SYS_alarm),
-    ("arch_prctl", libc::SYS_arch_prctl),
-    ("chmod", libc::SYS_chmod),
-    ("chown", libc::SYS_chown),
-    ("creat", libc::SYS_creat),
-    ("dup2", libc::SYS_dup2),
-    ("epoll_create", libc::SYS_epoll_create),
-    ("epoll_ctl_old", libc::SYS_epoll_ctl_old),
-    ("epoll_wait", libc::SYS_epoll_wait),
-    ("epoll_wait_old", libc::SYS_epoll_wait_old),
-    ("eventfd", libc::SYS_eventfd),
-    ("fchmodat2", libc::SYS_fchmodat2),
-    ("fork", libc::SYS_fork),
-    ("futimesat", libc::SYS_futimesat),
-    ("get_thread_area", libc::SYS_get_thread_area),
-    ("getdents", libc::SYS_getdents),
-    ("getpgrp", libc::SYS_getpgrp),
-    ("getpmsg", libc::SYS_getpmsg),
-    ("getrlimit", libc::SYS_getrlimit),
-    ("inotify_init", libc::SYS_inotify_init),
-    ("ioperm", libc::SYS_ioperm),
-    ("iopl", libc::SYS_iopl),
-    ("lchown", libc::SYS_lchown),
-    ("link", libc::SYS_link),
-    ("lstat", libc::SYS_lstat),
-    ("mkdir", libc::SYS_mkdir),
-    ("mknod", libc::SYS_mknod),
-    ("modify_ldt", libc::SYS_modify_ldt),
-    ("open", libc::SYS_open),
-    ("pause", libc::SYS_pause),
-    ("pipe", libc::SYS_pipe),
-    ("poll", libc::SYS_poll),
-    ("putpmsg", libc::SYS_putpmsg),
-    ("readlink", libc::SYS_readlink),
-    ("rename", libc::SYS_rename),
-    ("renameat", libc::SYS_renameat),
-    ("rmdir", libc::SYS_rmdir),
-    ("security", libc::SYS_security),
-    ("select", libc::SYS_select),
-    ("set_thread_area", libc::SYS_set_thread_area),
-    ("setrlimit", libc::SYS_setrlimit),
-    ("signalfd", libc::SYS_signalfd),
-    ("stat", libc::SYS_stat),
-    ("symlink", libc::SYS_symlink),
-    ("sync_file_range", libc::SYS_sync_file_range),
-    ("sysfs", libc::SYS_sysfs),
-    ("time", libc::SYS_time),
-    ("tuxcall", libc::SYS_tuxcall),
-    ("unlink", libc::SYS_unlink),
-    ("uselib", libc::SYS_uselib),
-    ("ustat", libc::SYS_ustat),
-    ("utime", libc::SYS_utime),
-    ("utimes", libc::SYS_utimes),
-    ("vfork", libc::SYS_vfork),
-    ("vserver", libc::SYS_vserver),
-];
+const ARCHITECTURE: &[(&str, i64)] = rows! {
+    SYS__sysctl
+    SYS_access SYS_afs_syscall SYS_alarm SYS_arch_prctl
+    SYS_chmod SYS_chown SYS_creat
+    SYS_dup2
+    SYS_epoll_create SYS_epoll_ctl_old SYS_epoll_wait SYS_epoll_wait_old SYS_eventfd
+    SYS_fchmodat2 SYS_fork SYS_futimesat
+    SYS_get_thread_area SYS_getdents SYS_getpgrp SYS_getpmsg SYS_getrlimit
+    SYS_inotify_init SYS_ioperm SYS_iopl
+    SYS_lchown SYS_link SYS_lstat
+    SYS_mkdir SYS_mknod SYS_modify_ldt
+    SYS_open
+    SYS_pause SYS_pipe SYS_poll SYS_putpmsg
+    SYS_readlink SYS_rename SYS_renameat SYS_rmdir
+    SYS_security SYS_select SYS_set_thread_area SYS_setrlimit SYS_signalfd SYS_stat SYS_symlink SYS_sync_file_range SYS_sysfs
+    SYS_time SYS_tuxcall
+    SYS_unlink SYS_uselib SYS_ustat SYS_utime SYS_utimes
+    SYS_vfork SYS_vserver
+};
 
-#[cfg(target_arch = "aarch64")]
+#[cfg(not(target_arch = "x86_64"))]
 const ARCHITECTURE: &[(&str, i64)] = &[];
 
-#[cfg(not(any(target_arch = "x86_64", target_arch = "aarch64")))]
-const ARCHITECTURE: &[(&str, i64)] = &[];
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_row_is_found() {
+        for &(name, wanted) in COMMON.iter().chain(ARCHITECTURE) {
+            assert_eq!(number(name), Some(wanted), "{name} is out of order");
+        }
+    }
+}

@@ -1,6 +1,6 @@
 //! The real system calls. The only file of this crate with `unsafe` (the shim has its own).
 
-#![expect(unsafe_code, reason = "descriptors that arrive in messages and terminal ioctls have no safe interface")]
+#![expect(unsafe_code, reason = "descriptors that arrive in messages, terminals and loop devices have no safe interface")]
 
 use std::fs::File;
 use std::io::{Error, IoSlice, IoSliceMut, Result, Write};
@@ -35,6 +35,69 @@ fn timeout_of(timeout: Option<Duration>) -> PollTimeout {
 /// A unix socket address below a directory whose path may be longer than such addresses.
 fn address(dir: &File) -> Result<UnixAddr> {
     Ok(UnixAddr::new(format!("/proc/self/fd/{}/shim.sock", dir.as_raw_fd()).as_str())?)
+}
+
+/// `struct loop_info64` of `linux/loop.h`.
+#[repr(C)]
+#[derive(Default)]
+struct LoopInfo {
+    device: u64,
+    inode: u64,
+    device_of_device: u64,
+    offset: u64,
+    size_max: u64,
+    number: u32,
+    encryption: [u32; 2],
+    flags: u32,
+    names: [u64; 16],
+    key: [u64; 4],
+    init: [u64; 2],
+}
+
+/// The number of a loop device that nothing uses; `control` is `/dev/loop-control`.
+///
+/// # Errors
+/// What the kernel says.
+pub fn free_loop_device(control: BorrowedFd<'_>) -> Result<u32> {
+    const GET_FREE: libc::Ioctl = 0x4c82;
+    // SAFETY: LOOP_CTL_GET_FREE takes no argument; there is no safe wrapper.
+    let number = unsafe { libc::ioctl(control.as_raw_fd(), GET_FREE) };
+    u32::try_from(number).map_err(|_negative| Error::last_os_error())
+}
+
+/// Makes a free loop device show a file until nobody uses it any more, past the cache where that is possible: the device has its own.
+///
+/// # Errors
+/// `ResourceBusy` when another process has taken the device meanwhile.
+pub fn show_in_loop_device(device: BorrowedFd<'_>, file: BorrowedFd<'_>) -> Result<()> {
+    /// `struct loop_config` of `linux/loop.h`.
+    #[repr(C)]
+    struct Config {
+        file: i32,
+        block_size: u32,
+        info: LoopInfo,
+        reserved: [u64; 8],
+    }
+    const CONFIGURE: libc::Ioctl = 0x4c0a;
+    const AUTOCLEAR: u32 = 4;
+    const DIRECT_IO: u32 = 16;
+    let info = LoopInfo { flags: AUTOCLEAR | DIRECT_IO, ..LoopInfo::default() };
+    let config = Config { file: file.as_raw_fd(), block_size: 0, info, reserved: [0; 8] };
+    // SAFETY: LOOP_CONFIGURE reads one `struct loop_config`, whose layout `config` has and which lives over the call; there is no safe wrapper.
+    let result = unsafe { libc::ioctl(device.as_raw_fd(), CONFIGURE, &raw const config) };
+    if result < 0 { Err(Error::last_os_error()) } else { Ok(()) }
+}
+
+/// Device and inode number of the file that a loop device shows.
+///
+/// # Errors
+/// It shows none.
+pub fn file_of_loop_device(device: BorrowedFd<'_>) -> Result<(u64, u64)> {
+    const GET_STATUS: libc::Ioctl = 0x4c05;
+    let mut info = LoopInfo::default();
+    // SAFETY: LOOP_GET_STATUS64 writes one `struct loop_info64`, whose layout `info` has and which lives over the call; there is no safe wrapper.
+    let result = unsafe { libc::ioctl(device.as_raw_fd(), GET_STATUS, &raw mut info) };
+    if result < 0 { Err(Error::last_os_error()) } else { Ok((info.device, info.inode)) }
 }
 
 impl super::Sys for Linux {

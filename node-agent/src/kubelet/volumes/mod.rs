@@ -214,12 +214,16 @@ pub fn make_sub_path(volume: &Path, sub_path: &str) -> io::Result<()> {
         path.push(part);
         let inside = OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_BENEATH);
         at = match open_below(&root, &path, inside) {
-            Err(Errno::ENOENT) => {
-                mkdirat(&at, part, Mode::S_IRWXU)?;
-                let made = openat(&at, part, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?;
-                fchmod(&made, mode)?;
-                made
-            }
+            Err(Errno::ENOENT) => match mkdirat(&at, part, Mode::S_IRWXU) {
+                Ok(()) => {
+                    let made = openat(&at, part, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty())?;
+                    fchmod(&made, mode)?;
+                    made
+                }
+                // another container that starts has made it meanwhile
+                Err(Errno::EEXIST) => open_below(&root, &path, inside)?,
+                Err(error) => return Err(error.into()),
+            },
             found => found?,
         };
     }
@@ -243,6 +247,26 @@ mod tests {
         assert!(!Path::new("/etc/x").exists());
         fs::write(dir.path().join("file"), "x").unwrap();
         make_sub_path(dir.path(), "file").unwrap();
+    }
+
+    #[test]
+    fn containers_that_start_at_once_share_a_sub_path() {
+        const STARTS: usize = 4;
+        let dir = tempfile::tempdir().unwrap();
+        let together = std::sync::Barrier::new(STARTS);
+        let container = || -> Vec<io::Error> {
+            let start = |number| {
+                together.wait();
+                make_sub_path(dir.path(), &format!("{number}/a/b/c"))
+            };
+            (0..300).filter_map(|number| start(number).err()).collect()
+        };
+        std::thread::scope(|scope| {
+            let containers = [(); STARTS].map(|()| scope.spawn(container));
+            for failures in containers.map(|container| container.join().unwrap()) {
+                assert!(failures.is_empty(), "{failures:?}");
+            }
+        });
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Runs the rows on all systems in turns, prints the tables and writes the page.
+//! Runs the rows on all systems in turns and prints what they brought.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use clap::Parser;
 use trierarch_etcd_facade::tls::Identity;
 use trierarch_store_bench::keeping::{self, Kept};
-use trierarch_store_bench::report::{Filled, Line, Page};
+use trierarch_store_bench::report::{self, Filled, Line, Page};
 use trierarch_store_bench::rounds::{self, Length, Round};
 use trierarch_store_bench::rows::{self, Row};
 use trierarch_store_bench::systems::{self, System};
@@ -46,10 +46,7 @@ struct Args {
     /// Where data goes; the disk of this directory is measured. It is made, and removed afterwards.
     #[arg(long)]
     directory: PathBuf,
-    /// Where the page goes.
-    #[arg(long)]
-    page: Option<PathBuf>,
-    /// The page's paragraph on machine and versions.
+    /// The first paragraph, on machine and versions.
     #[arg(long, default_value = "")]
     about: String,
 }
@@ -70,11 +67,7 @@ async fn main() -> anyhow::Result<()> {
     std::fs::create_dir_all(&args.directory).with_context(|| format!("cannot make {}", args.directory.display()))?;
     let page = run(&args).await;
     std::fs::remove_dir_all(&args.directory)?;
-    let text = page?.text();
-    print(&text);
-    if let Some(path) = &args.page {
-        std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
-    }
+    print(&page?.text());
     Ok(())
 }
 
@@ -155,7 +148,10 @@ async fn line(args: &Args, systems: &[System], histories: &mut [Kept], row: &Row
         .iter()
         .map(|(name, rounds)| {
             let middle = |pick: fn(&Round) -> f64| rounds::median(rounds.iter().map(pick));
-            format!("{name} {:.0}/s p99 {:.2} ms cpu {:.3}", middle(|r| r.per_second), middle(|r| r.p99_ms), middle(|r| r.cpu_seconds))
+            let (p50, p99) = (middle(|r| r.p50_ms), middle(|r| r.p99_ms));
+            let (cpu, client) = (middle(|r| r.cpu_seconds), middle(|r| r.client_cpu_seconds));
+            let rate = report::rate(rounds);
+            format!("{name} {rate} a second, p50 {p50:.2} ms, p99 {p99:.2} ms, CPU {cpu:.3} ms each, the client's {client:.3}")
         })
         .collect();
     progress(&format!("{}: {} ({:.0} s)", row.name, rates.join("; "), started.elapsed().as_secs_f64()));
@@ -180,7 +176,7 @@ fn wanted(names: &[String], name: &str) -> bool {
 
 #[expect(clippy::print_stdout, reason = "the tables are this program's product")]
 fn print(text: &str) {
-    println!("{text}");
+    print!("{text}");
 }
 
 #[expect(clippy::print_stderr, reason = "a run takes long enough to want to know how far it is")]

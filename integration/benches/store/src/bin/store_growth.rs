@@ -1,4 +1,4 @@
-//! Measures ours alone as it grows, prints the page and writes it.
+//! Measures ours alone as it grows, and prints what that brought.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -34,10 +34,7 @@ struct Args {
     /// Where data goes. It is made, and removed afterwards.
     #[arg(long)]
     directory: PathBuf,
-    /// Where the page goes.
-    #[arg(long)]
-    page: Option<PathBuf>,
-    /// The page's paragraph on machine and versions.
+    /// The first paragraph, on machine and versions.
     #[arg(long, default_value = "")]
     about: String,
 }
@@ -78,11 +75,7 @@ async fn main() -> anyhow::Result<()> {
     if args.directory.exists() {
         std::fs::remove_dir_all(&args.directory).with_context(|| format!("cannot remove {}", args.directory.display()))?;
     }
-    let text = measured?.text();
-    print(&text);
-    if let Some(path) = &args.page {
-        std::fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
-    }
+    print(&measured?.text());
     Ok(())
 }
 
@@ -118,7 +111,7 @@ async fn run(args: &Args) -> anyhow::Result<Page> {
 
 #[expect(clippy::print_stdout, reason = "the page is this program's product")]
 fn print(text: &str) {
-    println!("{text}");
+    print!("{text}");
 }
 
 #[expect(clippy::print_stderr, reason = "a run takes long enough to want to know how far it is")]

@@ -15,7 +15,7 @@ use crate::traffic::{Endpoint, Link, OBJECTS};
 use crate::{ask, clock};
 
 /// Within this a member is where it shall be, or the run has failed.
-const PATIENCE: Duration = Duration::from_secs(300);
+const TIMEOUT: Duration = Duration::from_secs(300);
 /// Between two questions to a member that is not there yet.
 const PAUSE: Duration = Duration::from_millis(5);
 
@@ -181,7 +181,7 @@ impl Cluster {
     /// How long after `start` a member answers a linearizable read.
     ///
     /// # Errors
-    /// It does not within [`PATIENCE`].
+    /// It does not within [`TIMEOUT`].
     pub async fn until_current(&self, member: usize, start: Instant) -> anyhow::Result<Duration> {
         let endpoint = self.endpoint(member)?;
         let key = format!("{OBJECTS}{:08}", 0);
@@ -196,7 +196,7 @@ impl Cluster {
     /// Returns when an account of the member is as wanted.
     ///
     /// # Errors
-    /// It is not within [`PATIENCE`].
+    /// It is not within [`TIMEOUT`].
     pub async fn until_account(&self, member: usize, wanted: impl Fn(&Account) -> bool) -> anyhow::Result<()> {
         let endpoint = self.endpoint(member)?;
         until(async || Ok(wanted(&ask::account(endpoint).await?)))
@@ -207,7 +207,7 @@ impl Cluster {
     /// Returns when the member has applied all that the leader had when both were asked last.
     ///
     /// # Errors
-    /// It has not within [`PATIENCE`].
+    /// It has not within [`TIMEOUT`].
     pub async fn until_level(&self, member: usize, leader: usize) -> anyhow::Result<()> {
         let is_level = async || {
             let applied = self.account_of(leader).await?.applied;
@@ -245,7 +245,7 @@ async fn until(asked: impl AsyncFn() -> anyhow::Result<bool>) -> anyhow::Result<
             tokio::time::sleep(PAUSE).await;
         }
     };
-    tokio::time::timeout(PATIENCE, asking).await.context("in time")
+    tokio::time::timeout(TIMEOUT, asking).await.context("in time")
 }
 
 fn bytes_below(path: &Path) -> anyhow::Result<u64> {

@@ -1,4 +1,4 @@
-//! The page: what the parts brought, targets first.
+//! What the parts brought, as Markdown: by the number of objects, then what has a target.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -29,13 +29,11 @@ pub struct Page {
 }
 
 impl Page {
-    /// As Markdown.
+    /// As Markdown, without headings: what stands below one of docs/PERFORMANCE.md.
     pub fn text(&self) -> String {
-        let mut text = format!("# The store as it grows\n\n{}\n", self.about);
-        self.targets(&mut text);
+        let mut text = format!("{}\n", self.about);
         self.sizes(&mut text);
-        self.writes(&mut text);
-        text.push_str(NOTES);
+        self.targets(&mut text);
         text
     }
 
@@ -49,30 +47,31 @@ impl Page {
                 format!("start of a member with {} revisions of {} objects", thousands(history.revisions), thousands(history.objects));
             let measured = format!("{} stopped orderly, {} killed", seconds(history.stopped), seconds(history.killed));
             line(&what, "5 s", &measured);
-            let (quiet, forgetting) = (history.quiet.p99_ms, history.forgetting.p99_ms);
             let measured = format!(
-                "{forgetting:.1} ms, longest {:.1} ms; {quiet:.1} ms and {:.1} ms without; {} changes forgotten per second, {}",
-                history.forgetting.longest_ms,
-                history.quiet.longest_ms,
+                "{}; {} changes forgotten per second, {}",
+                writes(&history.forgetting, &history.quiet),
                 whole(history.forgotten_per_second),
                 elections(history.elections)
             );
-            line("p99 of writes while all of that history is compacted", "no write stalls", &measured);
+            let what = format!("writes while all of that history is compacted, {} in flight", super::history::IN_FLIGHT);
+            line(&what, "no write stalls", &measured);
         }
-        if let Some((_, join)) = &self.install {
+        if let Some((quiet, join)) = &self.install {
             let what = format!("a new member receives a state of {} while clients write", mib(join.state_bytes));
             let measured = format!(
-                "{} until it answers; {} acknowledged writes, all there; {}; longest write {:.0} ms",
+                "{} until it answers; {} acknowledged writes, all there: {}; {}",
                 seconds(join.current),
                 thousands(join.writes.acknowledged),
-                elections(join.elections),
-                join.writes.longest_ms
+                writes(&join.writes, quiet),
+                elections(join.elections)
             );
             line(&what, "nothing lost, no election", &measured);
         }
         if let Some(away) = &self.away {
             let what = format!("a member that missed {} entries is back", thousands(away.missed));
-            line(&what, "5 s", &format!("{}; while clients write {}", seconds(away.quiet), seconds(away.busy)));
+            let (quiet, busy, p99) = (seconds(away.quiet), seconds(away.busy), away.writes.p99_ms);
+            let measured = format!("{quiet}; {busy} while clients write, with a p99 of {p99:.1} ms");
+            line(&what, "5 s", &measured);
         }
         if let Some(idle) = &self.idle {
             let minutes = idle.time.as_secs_f64() / 60.0;
@@ -95,7 +94,7 @@ impl Page {
             return;
         }
         let heads: Vec<String> = self.sizes.iter().map(|size| thousands(size.objects)).collect();
-        let _infallible = writeln!(text, "\n## By the number of objects (1 KiB each)\n\n| what | {} |", heads.join(" | "));
+        let _infallible = writeln!(text, "\n| objects of 1 KiB | {} |", heads.join(" | "));
         let _infallible = writeln!(text, "|---|{}", "---|".repeat(heads.len()));
         let mut line = |what: &str, cell: &dyn Fn(&Size) -> String| {
             let cells: Vec<String> = self.sizes.iter().map(cell).collect();
@@ -115,39 +114,17 @@ impl Page {
         line("it answers after", &|size| seconds(size.join.current));
         line("it votes after", &|size| seconds(size.join.votes));
         line("elections meanwhile", &|size| size.join.elections.to_string());
+        line(&format!("p99 of writes meanwhile, {} in flight; before", super::install::IN_FLIGHT), &|size| {
+            format!("{:.1} ms; {:.1} ms", size.join.writes.p99_ms, size.quiet.p99_ms)
+        });
     }
+}
 
-    fn writes(&self, text: &mut String) {
-        let heads = ["writes while", "in flight", "per second", "p50 ms", "p99 ms", "longest ms"];
-        let _infallible = writeln!(text, "\n## Writes meanwhile\n\n| {} |\n|---|---|---|---|---|---|", heads.join(" | "));
-        let mut line = |what: &str, in_flight: usize, writes: &Writes| {
-            let _infallible = writeln!(
-                text,
-                "| {what} | {in_flight} | {} | {:.1} | {:.1} | {:.1} |",
-                whole(writes.per_second),
-                writes.p50_ms,
-                writes.p99_ms,
-                writes.longest_ms
-            );
-        };
-        let mut joined = |what: &str, quiet: &Writes, join: &Join| {
-            line(&format!("nothing else happens, {what}"), super::install::IN_FLIGHT, quiet);
-            line(&format!("a new member receives {}", mib(join.state_bytes)), super::install::IN_FLIGHT, &join.writes);
-        };
-        for size in &self.sizes {
-            joined(&format!("{} objects", thousands(size.objects)), &size.quiet, &size.join);
-        }
-        if let Some((quiet, join)) = &self.install {
-            joined("objects of 16 KiB", quiet, join);
-        }
-        if let Some(history) = &self.history {
-            line("nothing is forgotten, long history", super::history::IN_FLIGHT, &history.quiet);
-            line("all of it is forgotten", super::history::IN_FLIGHT, &history.forgetting);
-        }
-        if let Some(away) = &self.away {
-            line("a member catches up", super::install::IN_FLIGHT, &away.writes);
-        }
-    }
+/// How writes went while something happened, and before.
+fn writes(meanwhile: &Writes, before: &Writes) -> String {
+    let [meanwhile, before] = [meanwhile, before]
+        .map(|writes| format!("{} per second, p99 {:.1} ms, longest {:.0} ms", whole(writes.per_second), writes.p99_ms, writes.longest_ms));
+    format!("{meanwhile} (before: {before})")
 }
 
 fn seconds(time: Duration) -> String {
@@ -170,22 +147,6 @@ fn whole(figure: f64) -> String {
     #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a rate is positive and small")]
     thousands(figure.round() as u64)
 }
-
-const NOTES: &str = "
-## How to read it
-
-- Three members on one machine, on loopback with TLS and client certificates, each with a process and a directory of its own; the client
-  shares the cores. All sync to the same disk.
-- A start is measured from the start of the process to the first answer to a linearizable read, TLS connection included. The files of one that
-  was stopped come from the disk (what is flushed goes past the system's cache), of one that was killed afterwards from memory.
-- A new member has an empty directory and a new id. It answers linearizable reads as soon as it has everything. Afterwards all members are
-  asked for a hash of keys, revisions and values of everything: it must be the same; and the number of keys that were added
-  meanwhile must be the number of acknowledged writes.
-- The history is compacted in one go: the group was started again with a limit of 1 MiB, so that everything before is forgotten. The store
-  pauses between two steps, for the sake of writes.
-- A member that was away was killed; it has everything again when it has applied what the leader had applied when both were asked last.
-- Memory per object is resident memory of a member, less what it had before the first object, by the number of objects.
-";
 
 #[cfg(test)]
 mod tests {
@@ -212,14 +173,13 @@ mod tests {
         };
         let text = page.text();
         for line in [
-            "| a member that missed 100,000 entries is back | 5 s | 1.50 s; while clients write 2.00 s |",
+            "| a member that missed 100,000 entries is back | 5 s | 1.50 s; 2.00 s while clients write, with a p99 of 2.0 ms |",
             "| nothing to do for 10.0 minutes: syncs of the log, bytes written by all members | none | 0 syncs, 0 bytes |",
             "| meanwhile, CPU of each member | 0.2 % of a core | 0.12 % (leader), 0.10 % |",
             "| CPU of each member of etcd with nothing to do for as long afterwards |  | 1.50 %, 2.25 % (leader) |",
-            "| a member catches up | 16 | 1,234 | 1.0 | 2.0 | 3.0 |",
         ] {
             assert!(text.contains(line), "{line} is not in\n{text}");
         }
-        assert!(!text.contains("By the number of objects") && !text.contains("new member receives a state"));
+        assert!(!text.contains("objects of 1 KiB") && !text.contains("new member receives a state"));
     }
 }

@@ -1,0 +1,114 @@
+//! A proxy that listens on this machine's loopback address, as people have who reach their firm's through a helper or a tunnel. A node has a
+//! loopback address of its own: there it finds the same proxy, and pods do not.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::os::fd::{AsFd as _, AsRawFd as _};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use nix::sys::socket::{AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, bind, listen, setsockopt, socket, sockopt};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::task::JoinSet;
+use trierarch_network::{NetnsRef, netns};
+
+/// Between attempts to accept a connection.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The variables by which programs find proxies; lower case counts too.
+const VARIABLES: [&str; 3] = ["HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY"];
+
+/// Where on loopback the environment names a proxy.
+fn places(variable: impl Fn(&str) -> Option<String>) -> BTreeSet<SocketAddr> {
+    let values = VARIABLES.iter().flat_map(|name| [variable(name), variable(&name.to_lowercase())]).flatten();
+    values.filter_map(|value| place(&value)).collect()
+}
+
+/// The address in `http://USER:PASSWORD@HOST:PORT/`, all but host and port being optional, if it is one of this machine's own.
+fn place(proxy: &str) -> Option<SocketAddr> {
+    let rest = proxy.split_once("://").map_or(proxy, |(_, rest)| rest);
+    let authority = rest.split('/').next()?;
+    let (host, port) = authority.rsplit_once('@').map_or(authority, |(_, host)| host).rsplit_once(':')?;
+    let address = match host.trim_matches(['[', ']']) {
+        "localhost" => IpAddr::V4(Ipv4Addr::LOCALHOST),
+        address => address.parse().ok()?,
+    };
+    address.is_loopback().then_some(SocketAddr::new(address, port.parse().ok()?))
+}
+
+/// Lends a node the proxies that this process' environment names, until the tasks end.
+///
+/// # Errors
+/// The node's namespace cannot be entered, or the address is taken there.
+pub fn lend(node: PathBuf, tasks: &mut JoinSet<()>) -> anyhow::Result<()> {
+    let places = places(|name| std::env::var(name).ok());
+    if places.is_empty() {
+        return Ok(());
+    }
+    let node = NetnsRef::Path(node).open()?;
+    for place in places {
+        let listener = netns::run_in_netns(node.as_fd(), || hear(place))?.with_context(|| format!("cannot listen at {place} in a node"))?;
+        tasks.spawn(pass(TcpListener::from_std(listener)?, place));
+    }
+    Ok(())
+}
+
+/// Listens at an address that the namespace has only once its loopback link is up.
+fn hear(place: SocketAddr) -> io::Result<std::net::TcpListener> {
+    let family = if place.is_ipv4() { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    let socket = socket(family, SockType::Stream, SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK, None)?;
+    setsockopt(&socket, sockopt::ReuseAddr, &true)?;
+    setsockopt(&socket, sockopt::IpFreebind, &true)?;
+    bind(socket.as_raw_fd(), &SockaddrStorage::from(place))?;
+    listen(&socket, Backlog::new(128)?)?;
+    Ok(socket.into())
+}
+
+async fn pass(listener: TcpListener, place: SocketAddr) {
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => match accepted {
+                Ok((client, _)) => { connections.spawn(join(client, place)); }
+                Err(error) => {
+                    // out of descriptors and the like: others must close first
+                    tracing::warn!(%error, "Could not accept a connection to a proxy");
+                    tokio::time::sleep(PAUSE).await;
+                }
+            },
+            Some(_) = connections.join_next() => {}
+        }
+    }
+}
+
+async fn join(mut client: TcpStream, place: SocketAddr) {
+    // a proxy that does not run is the client's to notice
+    if let Ok(mut proxy) = TcpStream::connect(place).await {
+        let _either_ended = copy_bidirectional(&mut client, &mut proxy).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_proxies_of_this_machine_are_lent() {
+        for (proxy, expected) in [
+            ("http://127.0.0.1:3128", Some("127.0.0.1:3128")),
+            ("localhost:3128", Some("127.0.0.1:3128")),
+            ("http://me:word@localhost:8080/", Some("127.0.0.1:8080")),
+            ("socks5h://[::1]:1080", Some("[::1]:1080")),
+            ("http://proxy.example:3128", None),
+            ("http://10.0.0.1:3128", None),
+            ("http://127.0.0.1", None),
+            ("", None),
+        ] {
+            assert_eq!(place(proxy), expected.map(|text| text.parse().expect("an address")), "{proxy}");
+        }
+        let twice = places(|name| name.to_lowercase().starts_with("http").then(|| "localhost:3128".to_owned()));
+        assert_eq!(twice.len(), 1);
+    }
+}

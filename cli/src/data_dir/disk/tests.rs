@@ -1,0 +1,176 @@
+use std::io::Write as _;
+
+use trierarch_faultfs::{Disk as Simulated, FaultFs};
+
+use super::*;
+use crate::data_dir::stage::in_a_container;
+
+const PARTS: [&str; 2] = ["images", "nodes"];
+
+fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).expect("there").flatten();
+    let mut names: Vec<_> = entries.map(|entry| entry.file_name().to_string_lossy().into_owned()).collect();
+    names.sort();
+    names
+}
+
+fn is_shown(data_dir: &Path) -> bool {
+    let file = File::open(data_dir.join("disk/ext4")).expect("there");
+    loop_device::is_shown(&file, data_dir.join("disk/dev")).expect("readable")
+}
+
+#[test]
+fn containers_can_live_there_and_nothing_is_lost_with_the_mounts() {
+    in_a_container(|data_dir| {
+        provide(data_dir, &PARTS).expect("a file system of its own");
+        assert_eq!(names(data_dir), ["disk", "images", "nodes"]);
+        assert_eq!(trial::of(&data_dir.join("nodes")).expect("writable"), Verdict::Fits);
+        fs::write(data_dir.join("images/one"), "1").expect("written");
+        // a container that was stopped and started again
+        let_go(data_dir);
+        for place in ["images", "nodes", "disk/root"] {
+            umount2(&data_dir.join(place), MntFlags::empty()).expect("unmounted");
+        }
+        assert!(!data_dir.join("images/one").exists());
+        assert!(find(data_dir, &PARTS).expect("mounted again"));
+        assert_eq!(fs::read(data_dir.join("images/one")).expect("kept"), b"1");
+        release(data_dir).expect("unmounted");
+        assert_eq!(names(data_dir), ["disk"], "something is left in it");
+        assert!(!is_shown(data_dir), "a loop device is left");
+        assert!(find(data_dir, &PARTS).expect("mounted again"));
+        fs::remove_file(data_dir.join("images/one")).expect("there");
+        fs::write(data_dir.join("images/lock"), "").expect("written");
+        release(data_dir).expect("removed");
+        assert!(names(data_dir).is_empty(), "nothing was left in it");
+        assert!(!find(data_dir, &PARTS).expect("there is none"));
+    });
+}
+
+#[test]
+fn what_is_in_use_stays_mounted() {
+    in_a_container(|data_dir| {
+        provide(data_dir, &PARTS).expect("a file system of its own");
+        let used = File::create(data_dir.join("nodes/used")).expect("made");
+        release(data_dir).expect("others use it");
+        assert!(PARTS.iter().all(|part| is_mounted(&data_dir.join(part))));
+        let_go(data_dir);
+        let other = File::open(data_dir.join("disk/ext4")).expect("there");
+        other.lock_shared().expect("as another command does");
+        drop(used);
+        release(data_dir).expect("others use it");
+        assert!(is_mounted(&data_dir.join("disk/root")));
+        drop(other);
+        // as after an I/O error
+        let root = data_dir.join("disk/root");
+        mount(None::<&str>, &root, None::<&str>, MsFlags::MS_REMOUNT | MsFlags::MS_RDONLY, None::<&str>).expect("read-only");
+        let used = File::open(data_dir.join("nodes/used")).expect("there");
+        let refused = find(data_dir, &PARTS).expect_err("it is in use").root_cause().to_string();
+        assert!(refused.contains("end what runs there"), "{refused}");
+        assert!(PARTS.iter().all(|part| is_mounted(&data_dir.join(part))));
+        drop(used);
+        assert!(find(data_dir, &PARTS).expect("mounted anew"));
+        fs::write(data_dir.join("nodes/used"), "again").expect("writable");
+        release(data_dir).expect("free");
+        assert_eq!(names(data_dir), ["disk"]);
+    });
+}
+
+#[test]
+fn what_lay_there_before_moves_in() {
+    in_a_container(|data_dir| {
+        let images = data_dir.join("images");
+        fs::create_dir_all(images.join("layers/a")).expect("made");
+        fs::write(images.join("layers/a/file"), "old").expect("written");
+        fs::hard_link(images.join("layers/a/file"), images.join("again")).expect("linked");
+        rustix::fs::setxattr(
+            images.join("again"),
+            c"security.capability",
+            b"\x01\0\0\x02\0\x04\0\0\0\0\0\0\0\0\0\0\0\0\0\0",
+            rustix::fs::XattrFlags::empty(),
+        )
+        .expect("a program with a capability");
+        fs::create_dir(data_dir.join("masters")).expect("made");
+        provide(data_dir, &PARTS).expect("a file system of its own");
+        let moved = images.join("layers/a/file");
+        assert_eq!((fs::read(&moved).expect("there"), fs::metadata(&moved).expect("there").nlink()), (b"old".to_vec(), 2));
+        let mut value = [0_u8; 64];
+        assert_eq!(rustix::fs::getxattr(&moved, c"security.capability", &mut value).expect("kept"), 20);
+        assert_eq!(names(data_dir), ["disk", "images", "masters", "nodes"]);
+        let_go(data_dir);
+        umount2(&images, MntFlags::empty()).expect("unmounted");
+        assert!(names(&images).is_empty(), "it takes its room twice");
+        // an interrupted move goes on: the copy was whole
+        fs::rename(data_dir.join("disk/root/images"), data_dir.join("disk/root/.images.whole")).expect("renamed");
+        fs::write(images.join("half"), "removed").expect("written");
+        assert!(find(data_dir, &PARTS).expect("mounted"));
+        assert_eq!(names(&images), ["again", "layers"]);
+    });
+}
+
+#[test]
+fn a_power_cut_takes_nothing_that_was_synced() {
+    const CAPACITY_BYTES: u64 = 1300 << 20;
+    in_a_container(|data_dir| {
+        let [before, after] = ["before", "after"].map(|name| data_dir.with_file_name(name));
+        [&before, &after].into_iter().for_each(|path| fs::create_dir(path).expect("made"));
+        let write = |name: u8| {
+            let mut file = File::create(before.join("images").join(name.to_string())).expect("made");
+            file.write_all(&[name; 10_000]).expect("written");
+            file
+        };
+        for percent in [0, 40, 100] {
+            let dying = FaultFs::mount(&before, CAPACITY_BYTES).expect("a disk that forgets");
+            provide(&before, &PARTS).expect("a file system of its own");
+            for name in 0..20 {
+                write(name).sync_all().expect("synced");
+            }
+            write(20);
+            // nothing reaches the disk any more, and of what was not synced only some has
+            let mut disk = std::mem::replace(&mut *dying.disk(), Simulated::new(CAPACITY_BYTES));
+            disk.cut_power(|most| most * percent / 100);
+            let again = FaultFs::mount(&after, CAPACITY_BYTES).expect("mounted");
+            *again.disk() = disk;
+            assert!(find(&after, &PARTS).expect("repaired"), "its journal is of no use");
+            for name in 0..20 {
+                assert_eq!(fs::read(after.join("images").join(name.to_string())).expect("synced"), [name; 10_000], "{percent} %");
+            }
+            release(&after).expect("unmounted");
+            // what is mounted on the dead disk goes with it
+            let_go(&before);
+        }
+    });
+}
+
+#[test]
+fn disks_of_their_own_need_no_other() {
+    in_a_container(|data_dir| {
+        for part in PARTS {
+            fs::create_dir(data_dir.join(part)).expect("made");
+            mount(Some("tmpfs"), &data_dir.join(part), Some("tmpfs"), MsFlags::empty(), None::<&str>).expect("mounted");
+        }
+        provide(data_dir, &PARTS).expect("nothing to do");
+        assert_eq!(names(data_dir), PARTS);
+    });
+}
+
+#[test]
+fn a_mounted_directory_gets_another_name() {
+    in_a_container(|data_dir| {
+        assert!(!rename(data_dir, "nodes", "aside-1-nodes").expect("it is no file system of its own"));
+        provide(data_dir, &PARTS).expect("a file system of its own");
+        fs::write(data_dir.join("nodes/n1"), "").expect("written");
+        assert!(rename(data_dir, "nodes", "aside-1-nodes").expect("renamed"));
+        assert_eq!(names(&data_dir.join("aside-1-nodes")), ["n1"]);
+        fs::remove_dir(data_dir.join("nodes")).expect("nothing is mounted there");
+        provide(data_dir, &PARTS).expect("mounted");
+        assert!(names(&data_dir.join("nodes")).is_empty() && is_mounted(&data_dir.join("nodes")));
+    });
+}
+
+#[test]
+fn others_keep_some_of_the_disk() {
+    const MIB: u64 = 1 << 20;
+    let mebibytes = |free: u64| size(free * MIB).ok().map(|size| size / MIB);
+    assert_eq!([1280, 2048, 50_000].map(mebibytes), [Some(256), Some(1024), Some(45_000)]);
+    assert_eq!(mebibytes(1279), None);
+}

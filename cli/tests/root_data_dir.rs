@@ -1,0 +1,224 @@
+//! Builds and containers with the real program where the data directory lies on what cannot hold them: an overlay, as in a container without a
+//! volume. Needs root, e2fsprogs and Debian's busybox-static.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails here")]
+
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+
+use nix::mount::{MsFlags, mount};
+use nix::sched::{CloneFlags, unshare};
+
+/// A machine of the test's own: only the mounts differ from this one, and they go with the test.
+struct Machine {
+    dir: PathBuf,
+}
+
+fn mount_there(kind: &str, place: &Path, flags: MsFlags, options: &str) {
+    mount(Some(kind), place, Some(kind), flags, Some(options)).unwrap();
+}
+
+/// Runs a test on such a machine. Its data directory is on an overlay whose file system has these flags.
+fn on_a_machine(flags: MsFlags, test: impl FnOnce(&Machine) + Send) {
+    assert!(nix::unistd::geteuid().is_root(), "these tests need root");
+    let dir = tempfile::tempdir().unwrap();
+    let outcome = std::thread::scope(|scope| {
+        let stage = || {
+            let none: Option<&str> = None;
+            unshare(CloneFlags::CLONE_NEWNS).unwrap();
+            mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+            // the temporary directory may lie on an overlay itself
+            mount_there("tmpfs", dir.path(), flags, "");
+            let machine = Machine { dir: dir.path().to_owned() };
+            let [lower, upper, work, var] = ["lower", "upper", "work", "var"].map(|name| machine.path(name));
+            [&lower, &upper, &work, &var].into_iter().for_each(|path| std::fs::create_dir(path).unwrap());
+            let options = format!("lowerdir={},upperdir={},workdir={}", lower.display(), upper.display(), work.display());
+            mount_there("overlay", &var, flags, &options);
+            test(&machine);
+        };
+        scope.spawn(stage).join()
+    });
+    if let Err(panic) = outcome {
+        std::panic::resume_unwind(panic);
+    }
+}
+
+impl Machine {
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.join(name)
+    }
+
+    fn command(&self, program: &str, args: &[&str]) -> Command {
+        let mut command = Command::new(program);
+        command.args(args).env("TRIERARCH_DATA_DIR", self.path("var/data")).stdin(Stdio::null());
+        command
+    }
+
+    /// The standard output of a call that succeeds.
+    fn good(&self, args: &[&str]) -> String {
+        good(args, &self.command(env!("CARGO_BIN_EXE_trierarch"), args).output().unwrap())
+    }
+
+    /// A directory from which an image can be built; its name is written in there.
+    fn context(&self, name: &str) -> String {
+        let context = self.path(name);
+        std::fs::create_dir(&context).unwrap();
+        std::fs::copy("/bin/busybox", context.join("busybox")).expect("Debian package busybox-static");
+        let text = format!(
+            "FROM scratch\nCOPY busybox /bin/busybox\nRUN [\"/bin/busybox\", \"--install\", \"-s\", \"/bin\"]\nRUN echo {name} > /proof && rm /bin/vi\n"
+        );
+        std::fs::write(context.join("Containerfile"), text).unwrap();
+        context.to_str().unwrap().to_owned()
+    }
+
+    fn build(&self, name: &str) {
+        let context = self.context(name);
+        self.good(&["build", "-t", name, &context]);
+    }
+
+    fn files(&self) -> Vec<String> {
+        let entries = std::fs::read_dir(self.path("var/data")).into_iter().flatten().flatten();
+        let mut names: Vec<_> = entries.map(|entry| entry.file_name().into_string().unwrap()).collect();
+        names.sort();
+        names
+    }
+
+    /// How many loop devices show a file of this machine.
+    fn loop_devices(&self) -> usize {
+        let devices = std::fs::read_dir("/sys/block").unwrap().flatten();
+        let shown = devices.filter_map(|device| std::fs::read_to_string(device.path().join("loop/backing_file")).ok());
+        shown.filter(|file| file.starts_with(self.dir.to_str().unwrap())).count()
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        // also after a failed assertion
+        for args in [&["rm", "-f", "stays"][..], &["down", "--images"]] {
+            let _there_may_be_none = self.command(env!("CARGO_BIN_EXE_trierarch"), args).output();
+        }
+    }
+}
+
+fn good(args: &[&str], output: &Output) -> String {
+    assert!(output.status.success(), "{args:?}: {} {}", output.status, String::from_utf8_lossy(&output.stderr));
+    String::from_utf8(output.stdout.clone()).unwrap()
+}
+
+#[test]
+fn containers_live_on_an_overlay_and_down_leaves_nothing() {
+    on_a_machine(MsFlags::empty(), |machine| {
+        machine.build("one");
+        let script = "cat /proof; test -e /bin/vi || echo removed; rm /proof && echo gone";
+        assert_eq!(machine.good(&["run", "--rm", "one", "sh", "-c", script]), "one\nremoved\ngone\n");
+        machine.good(&["run", "-d", "--name", "stays", "one", "sleep", "1000"]);
+        machine.good(&["down"]);
+        assert_eq!(machine.good(&["exec", "stays", "cat", "/proof"]), "one\n", "a container is none of a cluster's");
+        machine.good(&["rm", "-f", "stays"]);
+        machine.good(&["down"]);
+        assert_eq!((machine.files(), machine.loop_devices()), (vec!["disk".to_owned()], 0), "images stay, and nothing is mounted");
+        assert!(machine.good(&["images"]).contains("one"));
+        machine.good(&["down", "--images"]);
+        assert_eq!((machine.files(), machine.loop_devices()), (Vec::new(), 0));
+        nix::mount::umount(&machine.path("var")).expect("nothing below is in use");
+    });
+}
+
+#[test]
+fn a_cluster_goes_on_when_its_mounts_are_lost() {
+    on_a_machine(MsFlags::empty(), |machine| {
+        let port = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port().to_string();
+        let kubeconfig = machine.path("var/data/kubeconfig");
+        let config = kubeconfig.to_str().unwrap();
+        let kubectl = |args: &[&str]| machine.good(&[&["kubectl", "--kubeconfig", config], args].concat());
+        machine.good(&["up", "--masters", "1", "--nodes", "1", "--name", "tovl", "--network", "10.177.9.0", "--port", &port]);
+        machine.build("one");
+        machine.good(&["push", "one"]);
+        kubectl(&["run", "p", "--image=one", "--command", "--", "/bin/sh", "-c", "trap exit TERM; sleep 1000 & wait"]);
+        let ready = ["wait", "pod/p", "--for=condition=Ready", "--timeout=30s"];
+        kubectl(&ready);
+        machine.good(&["stop"]);
+        assert_eq!(machine.loop_devices(), 0);
+        assert!(kubeconfig.exists() && !machine.path("var/data/nodes").exists(), "{:?}", machine.files());
+        // as a container that was stopped has it when it starts again
+        machine.good(&["up"]);
+        kubectl(&ready);
+        machine.good(&["down", "--images"]);
+        assert_eq!((machine.files(), machine.loop_devices()), (Vec::new(), 0));
+    });
+}
+
+#[test]
+fn commands_at_the_same_moment_make_one_file_system() {
+    on_a_machine(MsFlags::empty(), |machine| {
+        let names = ["one", "two", "three"];
+        let contexts = names.map(|name| machine.context(name));
+        let builds: Vec<_> = std::iter::zip(names, &contexts)
+            .map(|(name, context)| {
+                let mut command = machine.command(env!("CARGO_BIN_EXE_trierarch"), &["build", "-t", name, context]);
+                command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+            })
+            .collect();
+        for (name, build) in std::iter::zip(names, builds) {
+            good(&[name], &build.wait_with_output().unwrap());
+        }
+        assert_eq!(machine.loop_devices(), 1);
+        for name in names {
+            assert_eq!(machine.good(&["run", "--rm", name, "cat", "/proof"]), format!("{name}\n"));
+        }
+        machine.good(&["down", "--images"]);
+    });
+}
+
+#[test]
+fn what_the_place_forbids_does_no_harm() {
+    on_a_machine(MsFlags::MS_NOEXEC | MsFlags::MS_NODEV | MsFlags::MS_NOSUID, |machine| {
+        // a container whose /dev has no loop devices
+        std::fs::create_dir(machine.path("dev")).unwrap();
+        mount_there("tmpfs", &machine.path("dev"), MsFlags::empty(), "");
+        for name in ["null", "zero", "full", "random", "urandom", "tty"] {
+            let meta = nix::sys::stat::stat(&Path::new("/dev").join(name)).unwrap();
+            let mode = nix::sys::stat::Mode::from_bits_truncate(0o666);
+            nix::sys::stat::mknod(&machine.path("dev").join(name), nix::sys::stat::SFlag::S_IFCHR, mode, meta.st_rdev).unwrap();
+        }
+        mount(Some(&machine.path("dev")), "/dev", None::<&str>, MsFlags::MS_MOVE, None::<&str>).unwrap();
+        machine.build("one");
+        assert_eq!(machine.good(&["run", "--rm", "one", "cat", "/proof"]), "one\n");
+        machine.good(&["down", "--images"]);
+        // a file system that can hold containers by itself
+        mount_there("tmpfs", &machine.path("var"), MsFlags::MS_NOEXEC | MsFlags::MS_NODEV | MsFlags::MS_NOSUID, "");
+        machine.build("two");
+        assert_eq!(machine.good(&["run", "--rm", "two", "cat", "/proof"]), "two\n");
+        assert_eq!(machine.files(), ["builds", "images", "local"]);
+    });
+}
+
+#[test]
+fn where_it_cannot_be_done_the_cure_is_told() {
+    on_a_machine(MsFlags::empty(), |machine| {
+        let program = env!("CARGO_BIN_EXE_trierarch");
+        let context = machine.context("one");
+        let verbs: [&[&str]; 3] = [&["up"], &["run", "one"], &["build", "-t", "one", &context]];
+        let refused = |before: &[&str], cures: &[&str]| {
+            for verb in verbs {
+                let words = [before, &[program], verb].concat();
+                let output = machine.command(words[0], &words[1..]).output().unwrap();
+                let text = String::from_utf8_lossy(&output.stderr).into_owned();
+                assert!(!output.status.success() && cures.iter().all(|cure| text.contains(cure)), "{words:?}: {text}");
+                assert!(text.trim().lines().count() <= 2, "{text}");
+                assert!(!machine.path("var/data").exists(), "something was made");
+            }
+        };
+        refused(&["setpriv", "--bounding-set=-sys_admin"], &["--privileged"]);
+        for (index, directory) in ["/usr/sbin", "/sbin"].into_iter().enumerate() {
+            let tool = Path::new(directory).join("mkfs.ext4");
+            if tool.exists() {
+                let [upper, work] = ["upper", "work"].map(|name| machine.path(&format!("sbin-{name}-{index}")));
+                [&upper, &work].into_iter().for_each(|path| std::fs::create_dir(path).unwrap());
+                let options = format!("lowerdir={directory},upperdir={},workdir={}", upper.display(), work.display());
+                mount_there("overlay", Path::new(directory), MsFlags::empty(), &options);
+                std::fs::remove_file(tool).unwrap();
+            }
+        }
+        refused(&[], &["lies on overlay", "install e2fsprogs", "-v trierarch:"]);
+    });
+}

@@ -1,0 +1,172 @@
+//! What must hold on every machine, seen from inside.
+
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::process::Command;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::json;
+use trierarch_integration::cluster::{Cluster, binary, fail, succeed};
+use trierarch_integration::wait::until;
+
+use crate::left::Left;
+use crate::neighbours::{self, BEYOND, KNOWN, Requests};
+use crate::{Expected, MACHINES, Machine};
+
+/// How long a condition may take on a machine that is busy with other things. What is slower than this is broken.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A cluster on the machine that this process is in.
+pub(crate) struct World {
+    pub(crate) cluster: Cluster,
+    requests: Requests,
+}
+
+/// Tries the machine that this process is in.
+pub(crate) fn check(machine: &Machine, data_dir: &Path) -> Result<()> {
+    let number = MACHINES.iter().position(|other| other.name == machine.name).unwrap_or_default();
+    let name = format!("mach{number}");
+    match machine.expected {
+        Expected::Works(and) => {
+            neighbours::beyond()?;
+            neighbours::resolver()?;
+            let requests = neighbours::proxy()?;
+            let before = Left::look(&name)?;
+            let mut world = World { cluster: start(&name, data_dir)?, requests };
+            works(&world)?;
+            and(&world)?;
+            world.cluster.down()?;
+            Left::look(&name)?.compare(&before)
+        }
+        Expected::Refused(parts) => {
+            let said = fail(Command::new(binary()?).args(UP).args(["--name", &name]).env("TRIERARCH_DATA_DIR", data_dir))?;
+            ensure!(parts.iter().all(|part| said.contains(part)), "{parts:?} are not all in {said}");
+            ensure!(!data_dir.exists(), "what is refused leaves nothing");
+            Ok(())
+        }
+    }
+}
+
+/// The smallest cluster, with nothing that a machine like this would need.
+const UP: [&str; 7] = ["up", "--masters", "1", "--nodes", "1", "--timeout", "60"];
+
+fn start(name: &str, data_dir: &Path) -> Result<Cluster> {
+    let cluster = Cluster::up(name, data_dir, &UP[1..]);
+    cluster.with_context(|| {
+        let logs = shell(&format!("tail -qn 5 '{}'/log/*.log", data_dir.display()));
+        format!("it does not come up; its logs end with\n{}", logs.unwrap_or_default())
+    })
+}
+
+/// An image is built, pushed and run as a plain user; a Service leads to it, and its pods reach what this machine reaches.
+fn works(world: &World) -> Result<()> {
+    let cluster = &world.cluster;
+    let folder = cluster.data_dir().with_file_name("web");
+    std::fs::create_dir(&folder)?;
+    for (name, content) in [
+        ("busybox", std::fs::read("/bin/busybox")?),
+        ("index.html", b"hello\n".to_vec()),
+        (
+            "Containerfile",
+            b"FROM scratch\nCOPY busybox /bin/busybox\nCOPY index.html /www/\nRUN [\"/bin/busybox\", \"true\"]\nUSER 1000\n\
+              ENTRYPOINT [\"/bin/busybox\", \"httpd\", \"-f\", \"-p\", \"8080\", \"-h\", \"/www\"]\n"
+                .to_vec(),
+        ),
+    ] {
+        // an image has the modes that its files had, and this machine's umask may be strict
+        std::fs::write(folder.join(name), content)?;
+        std::fs::set_permissions(folder.join(name), Permissions::from_mode(0o755))?;
+    }
+    succeed(cluster.trierarch(&["build", "-t", "web:1"]).arg(&folder))?;
+    succeed(&mut cluster.trierarch(&["push", "web:1"]))?;
+    let labels = json!({"app": "web"});
+    cluster.create(&json!({"apiVersion": "v1", "kind": "List", "items": [
+        {"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": "web"}, "spec": {"replicas": 2, "selector": {"matchLabels": labels},
+            "template": {"metadata": {"labels": labels}, "spec": {"containers": [{"name": "web", "image": "web:1"}]}}}},
+        {"apiVersion": "v1", "kind": "Service", "metadata": {"name": "web"}, "spec": {"selector": labels, "ports": [{"port": 80, "targetPort": 8080}]}},
+    ]}))?;
+    cluster.kubectl(&["rollout", "status", "deployment/web", "--timeout=60s"]).or_else(|error| {
+        let events = cluster.kubectl(&["get", "events", "-o", "custom-columns=WHY:.message"]);
+        Err(error).context(events.unwrap_or_default())
+    })?;
+    let address = cluster.get(&["service", "web"])?["spec"]["clusterIP"].as_str().context("the Service has an address")?.to_owned();
+    for _ in 0..4 {
+        in_pod(world, &["nc", "-w", "3", &address, "80"]).context("the Service does not always answer")?;
+    }
+    reaches_outside(world)?;
+    // without a cluster, containers have a network of their own
+    let run = cluster.trierarch(&["run", "--rm", "--entrypoint", "/bin/busybox", "web:1", "nc", "-w", "3", BEYOND, "80"]).output()?;
+    ensure!(run.status.success(), "a container without a cluster reaches nothing outside: {}", String::from_utf8_lossy(&run.stderr));
+    Ok(())
+}
+
+/// Pods reach other machines by address and by name.
+pub(crate) fn reaches_outside(world: &World) -> Result<()> {
+    // firewalls are opened again when others have changed them
+    until("a pod that reaches another machine", TIMEOUT, || in_pod(world, &["nc", "-w", "1", BEYOND, "80"]))?;
+    let answer = in_pod(world, &["nslookup", "-type=a", &format!("shop.{KNOWN}"), "10.96.0.10"])?;
+    ensure!(answer.contains(BEYOND), "pods resolve no name outside the cluster: {answer}");
+    Ok(())
+}
+
+fn in_pod(world: &World, words: &[&str]) -> Result<String> {
+    world.cluster.kubectl(&[&["exec", "deployment/web", "--", "/bin/busybox"], words].concat())
+}
+
+/// A node asks for images of others through the proxy, and for nothing else. Neither does anybody who uses the cluster.
+pub(crate) fn only_the_outside_goes_through_the_proxy(world: &World) -> Result<()> {
+    let host = format!("images.{KNOWN}");
+    world.cluster.kubectl(&["run", "other", &format!("--image={host}/other:1")])?;
+    let requests = || world.requests.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    until("a pull through the proxy", TIMEOUT, || {
+        ensure!(!requests().is_empty(), "the proxy was not asked; {}", world.cluster.kubectl(&["get", "events"])?);
+        Ok(())
+    })?;
+    let others: Vec<String> = requests().into_iter().filter(|line| !line.starts_with(&format!("CONNECT {host}:443 "))).collect();
+    ensure!(others.is_empty(), "the proxy was also asked for {others:?}");
+    Ok(())
+}
+
+/// The user `ann` started it with sudo, and uses it as himself.
+pub(crate) fn who_called_sudo_can_use_it(world: &World) -> Result<()> {
+    // the program that is tested may lie where only root may look
+    let mut as_ann = Command::new("bash");
+    as_ann.args([
+        "-euc",
+        r#"install -m 755 "$0" "$place/trierarch"; cd /
+        setpriv --reuid 1000 --regid 1000 --clear-groups env HOME="$place/ann" bash -euc '
+            export KUBECONFIG=$("$place/trierarch" kubeconfig); "${KUBECTL:-kubectl}" get node n1 -o name'"#,
+    ]);
+    let said = succeed(as_ann.arg(binary()?).env("TRIERARCH_DATA_DIR", world.cluster.data_dir()))?;
+    ensure!(said.trim() == "node/n1", "{said}");
+    Ok(())
+}
+
+/// A second one takes what the first has left.
+pub(crate) fn another_cluster_works_beside_it(world: &World) -> Result<()> {
+    let mut other = Cluster::up("beside", &world.cluster.data_dir().with_file_name("beside"), &UP[1..])?;
+    other.kubectl(&["get", "node", "n1"])?;
+    reaches_outside(world)?;
+    other.down().map(drop)
+}
+
+/// On cgroup v2, the cgroups of containers have every controller that there is.
+pub(crate) fn limits_hold() -> Result<()> {
+    let top = Path::new("/sys/fs/cgroup");
+    let [offered, given] = ["cgroup.controllers", "cgroup.subtree_control"].map(|name| std::fs::read_to_string(top.join(name)));
+    let (offered, given) = (offered?, given?);
+    let kept: Vec<&str> = ["cpu", "cpuset", "hugetlb", "io", "memory", "pids"]
+        .into_iter()
+        .filter(|name| offered.split_whitespace().any(|other| other == *name) && !given.split_whitespace().any(|other| other == *name))
+        .collect();
+    ensure!(kept.is_empty(), "the top cgroup keeps {kept:?}");
+    Ok(())
+}
+
+/// Runs lines of bash on the machine.
+pub(crate) fn shell(lines: &str) -> Result<String> {
+    succeed(Command::new("bash").args(["-euc", lines]))
+}

@@ -1,0 +1,185 @@
+//! Machines as people have them, and a cluster on each: what `up` needs is there, and whatever else a machine has is no hindrance. Where it is one,
+//! `up` says so before it makes anything.
+//!
+//! ```text
+//! cargo test --package trierarch-integration --test machines -- [PART OF A MACHINE'S NAME]
+//! ```
+//!
+//! A machine is a few lines of bash in network, mount and PID namespaces of its own; nothing outside them changes. Its limits, umask and
+//! environment are those of whoever starts the cluster there. Settings: `KUBECTL`, `TRIERARCH_BINARY`.
+
+#![allow(clippy::print_stdout, clippy::print_stderr, reason = "a test runner talks to people")]
+
+mod inside;
+mod left;
+mod neighbours;
+
+use std::collections::VecDeque;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
+use std::sync::{Mutex, PoisonError};
+
+use anyhow::{Context as _, Result, bail};
+use inside::World;
+use trierarch_integration::cluster::text;
+use trierarch_integration::wait::now;
+
+/// A kind of machine.
+struct Machine {
+    name: &'static str,
+    /// The lines that make it; machine.sh has the words. `$data` is where the cluster will be.
+    made_by: &'static str,
+    expected: Expected,
+}
+
+enum Expected {
+    /// A cluster works there, and this holds as well.
+    Works(fn(&World) -> Result<()>),
+    /// `up` refuses with a text that has these parts: the cause and the cure.
+    Refused(&'static [&'static str]),
+}
+
+/// Many have several of these at once, so a machine here has all that do not disturb each other.
+const MACHINES: &[Machine] = &[
+    Machine {
+        name: "docker_and_a_proxy",
+        made_by: r#"
+            bridge docker0 172.17.0.1/16; iptables-restore <"$rules/docker-28.rules"; net_setting bridge/bridge-nf-call-iptables 1
+            export HTTP_PROXY=http://127.0.0.1:3128 https_proxy=http://127.0.0.1:3128 ALL_PROXY=socks5://127.0.0.1:9
+            umask 077"#,
+        expected: Expected::Works(|world| {
+            inside::only_the_outside_goes_through_the_proxy(world)?;
+            // Docker was updated: it makes its rules anew
+            inside::shell(r#"iptables-restore <"$rules/docker-28.rules""#)?;
+            inside::reaches_outside(world)
+        }),
+    },
+    Machine {
+        name: "ufw_and_a_vpn_for_all_of_10",
+        made_by: r#"
+            iptables-restore <"$rules/ufw.rules"
+            bridge tun9 10.8.0.2/24; ip route add 10.0.0.0/8 via 10.8.0.1
+            data="$place/my data/a link/trierarch"; mkdir -p "$place/my data" "$place/disk"; ln -s ../disk "$place/my data/a link"
+            called_by_sudo; unset HOME; export TMPDIR=/nonexistent LC_ALL=C LANG=nowhere; ulimit -Sn 64; ulimit -l 0"#,
+        expected: Expected::Works(inside::who_called_sudo_can_use_it),
+    },
+    Machine {
+        name: "firewalld_and_tailscale",
+        made_by: r#"
+            nft -f "$rules/firewalld.nft"
+            bridge tailscale0 100.100.1.2/32; ip route add 10.131.0.0/16 dev tailscale0 table 52; ip rule add pref 5270 table 52
+            net_setting ipv6/conf/all/disable_ipv6 1; net_setting ipv6/conf/default/disable_ipv6 1
+            mkdir "$data"; mount -t tmpfs -o noexec,nosuid,nodev none "$data"; mount -t tmpfs -o ro none /tmp
+            busybox nc -l -p 6443 &"#,
+        expected: Expected::Works(inside::another_cluster_works_beside_it),
+    },
+    Machine { name: "a_privileged_container", made_by: "container", expected: Expected::Works(|_| inside::limits_hold()) },
+    Machine {
+        name: "a_container_without_rights",
+        made_by: "drop_all_but chown,dac_override,fowner,fsetid,kill,setgid,setuid,setpcap,net_bind_service,net_raw,sys_chroot,mknod,setfcap",
+        expected: Expected::Refused(&["network", "--privileged"]),
+    },
+    Machine {
+        name: "a_container_that_may_make_no_cgroups",
+        made_by: r#"for one in /sys/fs/cgroup /sys/fs/cgroup/*/; do mount --bind "$one" "$one"; mount -o remount,bind,ro "$one"; done"#,
+        expected: Expected::Refused(&["control groups", "--privileged"]),
+    },
+    Machine {
+        name: "a_shell_that_may_open_few_files",
+        made_by: "ulimit -n 64; drop sys_resource",
+        expected: Expected::Refused(&["no more than 64 files", "ulimit -n"]),
+    },
+    Machine { name: "no_loopback", made_by: "ip link set lo down", expected: Expected::Refused(&["127.0.0.1", "ip link set lo up"]) },
+];
+
+/// Two cores serve so many machines well: a start is waiting in part.
+const AT_ONCE: usize = 3;
+/// Where clusters and what belongs to their machines are kept.
+const PLACE: &str = "/var/tmp/trierarch-test/machines";
+/// Before the name of the machine that this process is in.
+const INSIDE: &str = "--inside";
+/// What surrounds a machine's own lines. Bash stays, as a first process that looks after the others.
+const AROUND: &str = r#"
+    set -euo pipefail
+    . "$rules/machine.sh"
+    eval "$made_by"
+    "$self" --inside "$name" "$data"
+    exit $?"#;
+
+fn main() -> ExitCode {
+    let words: Vec<String> = std::env::args().skip(1).collect();
+    if let [first, name, data_dir] = &words[..]
+        && first == INSIDE
+    {
+        let machine = MACHINES.iter().find(|machine| machine.name == name).context("no such machine");
+        return match machine.and_then(|machine| inside::check(machine, Path::new(data_dir))) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                eprintln!("{error:#}");
+                ExitCode::FAILURE
+            }
+        };
+    }
+    let part = words.iter().find(|word| !word.starts_with('-'));
+    if !nix::unistd::geteuid().is_root() {
+        eprintln!("this test needs root: it makes network namespaces, mounts and cgroups");
+        return ExitCode::FAILURE;
+    }
+    let chosen = MACHINES.iter().filter(|machine| part.is_none_or(|part| machine.name.contains(part.as_str())));
+    let waiting: Mutex<VecDeque<&Machine>> = Mutex::new(chosen.collect());
+    let (passed, failed) = std::thread::scope(|scope| {
+        let workers: Vec<_> = (0..AT_ONCE).map(|_| scope.spawn(|| work(&waiting))).collect();
+        workers.into_iter().map(|worker| worker.join().unwrap_or((0, 1))).fold((0, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
+    });
+    let word = if failed == 0 { "ok" } else { "FAILED" };
+    println!("\ntest result: {word}. {passed} passed; {failed} failed; 0 ignored; 0 measured; 0 filtered out");
+    if failed == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE }
+}
+
+/// Tries machines until none is left; how many passed and failed.
+fn work(waiting: &Mutex<VecDeque<&Machine>>) -> (u32, u32) {
+    let (mut passed, mut failed) = (0, 0);
+    loop {
+        let next = waiting.lock().unwrap_or_else(PoisonError::into_inner).pop_front();
+        let Some(machine) = next else { return (passed, failed) };
+        let began = now();
+        let outcome = try_out(machine);
+        let seconds = began.elapsed().as_secs_f64();
+        match outcome {
+            Ok(()) => {
+                passed += 1;
+                println!("test {} ... ok ({seconds:.1} s)", machine.name);
+            }
+            Err(error) => {
+                failed += 1;
+                println!("test {} ... FAILED ({seconds:.1} s)\n     {error:#}", machine.name);
+            }
+        }
+    }
+}
+
+/// Makes a machine, and tries it from inside.
+fn try_out(machine: &Machine) -> Result<()> {
+    let place = PathBuf::from(PLACE).join(machine.name);
+    if place.exists() {
+        std::fs::remove_dir_all(&place).with_context(|| format!("an earlier run left {}", place.display()))?;
+    }
+    std::fs::create_dir_all(&place)?;
+    let rules = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/machines");
+    let mut command = Command::new("unshare");
+    command.args(["--net", "--mount", "--propagation", "private", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", "-c", AROUND]);
+    command.env("name", machine.name).env("made_by", machine.made_by).env("self", std::env::current_exe()?).env("rules", rules);
+    let output =
+        command.env("place", &place).env("data", place.join("data")).stdin(Stdio::null()).output().context("cannot make a machine")?;
+    // a container had a cgroup of its own, which can go once nothing is in it
+    for top in
+        ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"].map(|top| Path::new(top).join("trierarch-test")).iter().filter(|top| top.is_dir())
+    {
+        let _nothing_there = Command::new("find").arg(top.join(machine.name)).args(["-depth", "-type", "d", "-delete"]).output()?;
+        let _others_are_there = std::fs::remove_dir(top);
+    }
+    if !output.status.success() {
+        bail!("{}: {}{}", output.status, text(&output.stdout), text(&output.stderr));
+    }
+    std::fs::remove_dir_all(&place).with_context(|| format!("cannot remove {}", place.display()))
+}

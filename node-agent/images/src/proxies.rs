@@ -1,0 +1,170 @@
+//! Which requests go through a proxy, by the environment as Docker and containerd read it (`Spec:` Go, `golang.org/x/net/http/httpproxy`):
+//! `HTTP_PROXY`, `HTTPS_PROXY` and `NO_PROXY`, in upper or lower case. `ALL_PROXY` is for other programs, and nothing on this machine itself is
+//! asked through a proxy.
+
+use std::net::IpAddr;
+
+use reqwest::Url;
+
+/// The proxies of the environment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Proxies {
+    http: Option<Url>,
+    https: Option<Url>,
+    except: Vec<Exception>,
+}
+
+/// An entry of `NO_PROXY`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Exception {
+    place: Place,
+    /// For this port only.
+    port: Option<u16>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Place {
+    Everything,
+    /// An address with the length of its prefix.
+    Network(IpAddr, u8),
+    /// A name with those below it, or, after a dot, those below it alone.
+    Domain(String),
+}
+
+impl Proxies {
+    /// Those of this process.
+    pub(crate) fn from_environment() -> Self {
+        Self::read(|name| std::env::var(name).ok())
+    }
+
+    fn read(variable: impl Fn(&str) -> Option<String>) -> Self {
+        let either = |name: &str| {
+            let found = [name.to_owned(), name.to_lowercase()].iter().find_map(|name| variable(name).filter(|value| !value.is_empty()));
+            found.unwrap_or_default()
+        };
+        let except = either("NO_PROXY").split(',').filter_map(|entry| Exception::read(&entry.trim().to_lowercase())).collect();
+        Self { http: proxy(&either("HTTP_PROXY")), https: proxy(&either("HTTPS_PROXY")), except }
+    }
+
+    /// The proxy for a request, if it goes through one.
+    pub(crate) fn of(&self, url: &Url) -> Option<Url> {
+        let host = url.host_str()?.trim_matches(['[', ']']).trim_end_matches('.').to_lowercase();
+        let port = url.port_or_known_default();
+        let address = host.parse::<IpAddr>().ok();
+        let is_here = host == "localhost" || address.is_some_and(|address| address.is_loopback());
+        if is_here || self.except.iter().any(|exception| exception.holds(&host, address, port)) {
+            return None;
+        }
+        if url.scheme() == "https" { self.https.clone() } else { self.http.clone() }
+    }
+}
+
+/// A proxy's address; `http://` may be left out.
+fn proxy(text: &str) -> Option<Url> {
+    let with_host = |text: &str| Url::parse(text).ok().filter(Url::has_host);
+    if text.is_empty() { None } else { with_host(text).or_else(|| with_host(&format!("http://{text}"))) }
+}
+
+impl Exception {
+    fn read(entry: &str) -> Option<Self> {
+        let everywhere = |place| Some(Self { place, port: None });
+        if entry == "*" {
+            return everywhere(Place::Everything);
+        }
+        if let Some((address, length)) = entry.split_once('/') {
+            return everywhere(Place::Network(address.parse().ok()?, length.parse().ok()?));
+        }
+        let whole = |address: IpAddr| Place::Network(address, if address.is_ipv4() { 32 } else { 128 });
+        if let Ok(address) = entry.trim_matches(['[', ']']).parse() {
+            return everywhere(whole(address));
+        }
+        let (name, port) = match entry.rsplit_once(':') {
+            Some((name, port)) => (name, Some(port.parse().ok()?)),
+            None => (entry, None),
+        };
+        let name = name.trim_matches(['[', ']']);
+        let place = match name.parse() {
+            Ok(address) => whole(address),
+            Err(_name) if name.is_empty() => return None,
+            Err(_name) => Place::Domain(name.strip_prefix('*').unwrap_or(name).to_owned()),
+        };
+        Some(Self { place, port })
+    }
+
+    fn holds(&self, host: &str, address: Option<IpAddr>, port: Option<u16>) -> bool {
+        let is_there = match &self.place {
+            Place::Everything => true,
+            Place::Network(network, length) => address.is_some_and(|address| contains(*network, *length, address)),
+            Place::Domain(name) if name.starts_with('.') => host.ends_with(name.as_str()),
+            Place::Domain(name) => host.strip_suffix(name.as_str()).is_some_and(|before| before.is_empty() || before.ends_with('.')),
+        };
+        is_there && (self.port.is_none() || self.port == port)
+    }
+}
+
+fn contains(network: IpAddr, length: u8, address: IpAddr) -> bool {
+    // the bits beyond the prefix do not count; those of an IPv4 address stand at the top
+    let bits = |address: IpAddr| match address {
+        IpAddr::V4(address) => u128::from(u32::from(address)) << 96,
+        IpAddr::V6(address) => u128::from(address),
+    };
+    let mask = u128::MAX.checked_shl(128 - u32::from(length.min(128))).unwrap_or(0);
+    network.is_ipv4() == address.is_ipv4() && (bits(network) ^ bits(address)) & mask == 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn proxies(variables: &[(&str, &str)]) -> Proxies {
+        Proxies::read(|name| variables.iter().find(|(other, _)| *other == name).map(|(_, value)| (*value).to_owned()))
+    }
+
+    /// The proxy's address for a request.
+    fn of(variables: &[(&str, &str)], url: &str) -> Option<String> {
+        proxies(variables).of(&Url::parse(url).unwrap()).map(|proxy| proxy.to_string())
+    }
+
+    #[test]
+    fn each_scheme_has_its_proxy() {
+        let both = [("HTTPS_PROXY", "http://me:word@p:3128"), ("http_proxy", "p:8080"), ("ALL_PROXY", "socks5://a")];
+        assert_eq!(of(&both, "https://docker.io/v2/").as_deref(), Some("http://me:word@p:3128/"));
+        assert_eq!(of(&both, "http://docker.io/v2/").as_deref(), Some("http://p:8080/"));
+        assert_eq!(of(&[("ALL_PROXY", "http://a:1")], "https://docker.io/"), None);
+        assert_eq!(
+            of(&[("HTTPS_PROXY", ""), ("https_proxy", "localhost:1")], "https://docker.io/").as_deref(),
+            Some("http://localhost:1/")
+        );
+    }
+
+    #[test]
+    fn this_machine_is_asked_directly() {
+        for url in ["https://127.0.0.1:6443/v2/", "http://localhost:5000/", "https://[::1]:5000/", "http://127.8.8.8/"] {
+            assert_eq!(of(&[("HTTPS_PROXY", "p"), ("HTTP_PROXY", "p")], url), None, "{url}");
+        }
+    }
+
+    #[test]
+    fn exceptions_are_names_networks_and_ports() {
+        for (except, url, is_direct) in [
+            ("*", "https://docker.io/", true),
+            ("example.com", "https://example.com/", true),
+            ("example.com", "https://r.Example.com/", true),
+            ("example.com", "https://notexample.com/", false),
+            (".example.com", "https://example.com/", false),
+            ("*.example.com, x", "https://r.example.com/", true),
+            ("example.com:5000", "https://example.com:5000/", true),
+            ("example.com:5000", "https://example.com/", false),
+            ("10.0.0.0/8", "https://10.1.2.3/", true),
+            ("10.0.0.0/8", "https://11.1.2.3/", false),
+            ("0.0.0.0/0", "https://11.1.2.3/", true),
+            ("10.1.2.3:443", "https://10.1.2.3/", true),
+            ("fd00::/8", "https://[fd12::1]/", true),
+            ("fd00::1", "https://[fd00::2]/", false),
+            ("[fd00::1]:443", "https://[fd00::1]/", true),
+            (",,:, /", "https://docker.io/", false),
+        ] {
+            assert_eq!(of(&[("https_proxy", "p"), ("no_proxy", except)], url).is_none(), is_direct, "{except} for {url}");
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Names that a machine has from its `/etc/hosts`.
+//!
+//! Spec: hosts(5)
+
+use std::{collections::HashMap, net::IpAddr};
+
+use hickory_proto::{
+    op::Message,
+    rr::{
+        RData, Record, RecordType,
+        rdata::{A, AAAA},
+    },
+};
+
+use super::answer::reply_to;
+
+/// How long others may keep what the file says now.
+const TTL_SECONDS: u32 = 5;
+
+/// Names in small letters, with their addresses.
+#[derive(Debug, Default)]
+pub(crate) struct Hosts(HashMap<String, Vec<IpAddr>>);
+
+impl Hosts {
+    /// Reads the file. Addresses that mean something else on every machine are left out, such as 127.0.1.1 for the machine's own name.
+    pub(crate) fn parse(text: &str) -> Hosts {
+        let mut names = HashMap::<String, Vec<IpAddr>>::new();
+        for line in text.lines() {
+            let mut words = line.split('#').next().unwrap_or_default().split_whitespace();
+            let address = words.next().and_then(|word| word.parse().ok());
+            let Some(address) = address.filter(|ip: &IpAddr| !(ip.is_loopback() || ip.is_unspecified() || ip.is_multicast())) else {
+                continue;
+            };
+            for name in words {
+                names.entry(key(name)).or_default().push(address);
+            }
+        }
+        Hosts(names)
+    }
+
+    /// The answer, if the question is for addresses of a name that is in the file.
+    pub(crate) fn answer(&self, query: &Message) -> Option<Message> {
+        let [question] = query.queries.as_slice() else { return None };
+        let kind = question.query_type();
+        if kind != RecordType::A && kind != RecordType::AAAA {
+            return None;
+        }
+        let addresses = self.0.get(&key(&question.name().to_ascii()))?;
+        let mut reply = reply_to(query);
+        // one without an address of this kind exists nevertheless: no other server is to deny it
+        reply.answers.extend(addresses.iter().filter_map(|address| {
+            let data = match address {
+                IpAddr::V4(ip) => RData::A(A(*ip)),
+                IpAddr::V6(ip) => RData::AAAA(AAAA(*ip)),
+            };
+            (data.record_type() == kind).then(|| Record::from_rdata(question.name().clone(), TTL_SECONDS, data))
+        }));
+        Some(reply)
+    }
+}
+
+fn key(name: &str) -> String {
+    name.trim_end_matches('.').to_ascii_lowercase()
+}
+
+#[cfg(test)]
+mod tests {
+    use hickory_proto::{op::Query, rr::Name};
+
+    use super::*;
+
+    #[test]
+    fn names_of_other_machines_are_lent() {
+        let hosts = Hosts::parse(
+            "127.0.0.1 localhost\n127.0.1.1 laptop\n0.0.0.0 ads.example\nff02::1 ip6-allnodes\n\
+             192.0.2.5\tGit.corp.example git # the old one\n192.0.2.6 git\n2001:db8::5 six\nnonsense\n",
+        );
+        for (name, kind, expected) in [
+            ("git.corp.example.", RecordType::A, Some(vec!["192.0.2.5"])),
+            ("GIT.", RecordType::A, Some(vec!["192.0.2.5", "192.0.2.6"])),
+            ("git.", RecordType::AAAA, Some(vec![])),
+            ("git.", RecordType::MX, None),
+            ("six.", RecordType::AAAA, Some(vec!["2001:db8::5"])),
+            ("localhost.", RecordType::A, None),
+            ("laptop.", RecordType::A, None),
+            ("ads.example.", RecordType::A, None),
+            ("old.", RecordType::A, None),
+        ] {
+            let mut query = Message::query();
+            query.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+            let told = hosts.answer(&query).map(|reply| reply.answers.iter().map(|record| record.data.to_string()).collect::<Vec<_>>());
+            assert_eq!(told, expected.map(|list| list.into_iter().map(str::to_owned).collect()), "{name} {kind}");
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! Asks other servers. Questions and answers pass byte for byte, so that nothing is lost that only both ends understand.
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use hickory_proto::op::ResponseCode;
+use nix::sys::resource::{Resource, getrlimit};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpStream, UdpSocket},
+    sync::OwnedSemaphorePermit,
+    task::JoinSet,
+    time::timeout,
+};
+
+use super::turns::{Places, Turns};
+use crate::resolv::ResolvFile;
+
+/// A server may have to ask others that are far away or gone; the client gives up after 5 s.
+const ANSWER_WITHIN: Duration = Duration::from_secs(4);
+/// A server that has not answered by then may be dead: the next is asked, too.
+const HESITATION: Duration = Duration::from_millis(300);
+/// Questions that wait for other servers: all, and those of one client. Upstream's CoreDNS configuration lets as many wait.
+pub(crate) const WAITING_MAX: (usize, usize) = (1000, 750);
+
+/// How a question travels.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Transport {
+    Udp,
+    Tcp,
+}
+
+/// Which servers are asked.
+#[derive(Debug)]
+pub(crate) enum Servers {
+    These(Vec<SocketAddr>),
+    /// Those that the file names when a question comes, except the one that asks.
+    Named {
+        file: Arc<ResolvFile>,
+        except: Vec<SocketAddr>,
+    },
+}
+
+impl Servers {
+    fn now(&self) -> Vec<SocketAddr> {
+        match self {
+            Servers::These(servers) => servers.clone(),
+            Servers::Named { file, except } => file.current().servers().into_iter().filter(|server| !except.contains(server)).collect(),
+        }
+    }
+}
+
+/// Other servers, and how many questions may be on their way there. The process has other uses for descriptors: what finds no place for its
+/// sockets waits for one.
+#[derive(Debug)]
+pub(crate) struct Upstreams {
+    servers: Servers,
+    waiting: Arc<Turns>,
+    sockets: Places,
+}
+
+impl Upstreams {
+    pub(crate) fn new(servers: Servers) -> Upstreams {
+        let descriptors = getrlimit(Resource::RLIMIT_NOFILE).map_or(1024, |(soft, _)| soft);
+        Upstreams::with_places(servers, usize::try_from(descriptors / 8).unwrap_or(usize::MAX).clamp(4, 1000))
+    }
+
+    fn with_places(servers: Servers, places: usize) -> Upstreams {
+        Upstreams { servers, waiting: Turns::new(WAITING_MAX.0, WAITING_MAX.1), sockets: Places::new(places, places / 4 * 3) }
+    }
+
+    /// The first useful answer to `query`. The client's `room` is free again while others are waited for.
+    ///
+    /// # Errors
+    /// What to tell the client: that too many questions wait, or that no server answered.
+    pub(crate) async fn ask(
+        &self,
+        query: &[u8],
+        client: IpAddr,
+        by: Transport,
+        room: Option<OwnedSemaphorePermit>,
+    ) -> Result<Vec<u8>, ResponseCode> {
+        let _turn = self.waiting.take(client).ok_or(ResponseCode::Refused)?;
+        drop(room);
+        let _place = timeout(ANSWER_WITHIN, self.sockets.wait(client)).await.map_err(|_elapsed| ResponseCode::Refused)?;
+        ask_in_turn(&self.servers.now(), query.into(), by).await.ok_or(ResponseCode::ServFail)
+    }
+}
+
+/// Asks one server after the other, twice round, and the next one as soon as an earlier one fails or hesitates. The first answer counts; that a
+/// server cannot or will not answer counts only if all say so, as it does for libc.
+async fn ask_in_turn(servers: &[SocketAddr], query: Arc<[u8]>, by: Transport) -> Option<Vec<u8>> {
+    let mut waiting = servers.iter().chain(servers).copied();
+    let (mut asked, mut unwilling, mut refusal) = (JoinSet::new(), Vec::new(), None);
+    loop {
+        if let Some(server) = waiting.find(|server| !unwilling.contains(server)) {
+            let query = Arc::clone(&query);
+            asked.spawn(async move { (server, timeout(ANSWER_WITHIN, ask_one(server, &query, by)).await) });
+        } else if asked.is_empty() {
+            return refusal;
+        }
+        let hesitation = if waiting.size_hint().0 > 0 { HESITATION } else { ANSWER_WITHIN };
+        if let Ok(Some(Ok((server, Ok(Ok(answer)))))) = timeout(hesitation, asked.join_next()).await {
+            if !is_refusal(&answer) {
+                return Some(answer);
+            }
+            unwilling.push(server);
+            refusal.get_or_insert(answer);
+            if servers.iter().all(|server| unwilling.contains(server)) {
+                return refusal;
+            }
+        }
+    }
+}
+
+async fn ask_one(server: SocketAddr, query: &[u8], by: Transport) -> io::Result<Vec<u8>> {
+    if by == Transport::Tcp
+        && let Ok(answer) = ask_by_tcp(server, query).await
+    {
+        return Ok(answer);
+    }
+    // Some servers know nothing else.
+    ask_by_udp(server, query).await
+}
+
+async fn ask_by_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let any: IpAddr = if server.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
+    let socket = UdpSocket::bind((any, 0)).await?;
+    socket.connect(server).await?;
+    socket.send(query).await?;
+    let mut buffer = vec![0; 65_535];
+    loop {
+        let length = socket.recv(&mut buffer).await?;
+        // Somebody else's answer, or nonsense: the right one may still come.
+        if is_answer(query, &buffer[..length]) {
+            buffer.truncate(length);
+            return Ok(buffer);
+        }
+    }
+}
+
+async fn ask_by_tcp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
+    let mut stream = TcpStream::connect(server).await?;
+    write_framed(&mut stream, query).await?;
+    let answer = read_framed(&mut stream).await?;
+    if is_answer(query, &answer) { Ok(answer) } else { Err(io::ErrorKind::InvalidData.into()) }
+}
+
+/// A message with its length before it, as TCP carries it.
+pub(crate) async fn write_framed(stream: &mut TcpStream, bytes: &[u8]) -> io::Result<()> {
+    let length = u16::try_from(bytes.len()).map_err(io::Error::other)?;
+    stream.write_all(&[length.to_be_bytes().as_slice(), bytes].concat()).await
+}
+
+/// The next message of a TCP connection.
+pub(crate) async fn read_framed(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let length = stream.read_u16().await?;
+    let mut bytes = vec![0; usize::from(length)];
+    stream.read_exact(&mut bytes).await?;
+    Ok(bytes)
+}
+
+/// Bytes before the question. Spec: RFC 1035, 4.1.1.
+const HEADER: usize = 12;
+
+/// Whether a message says that it is an answer.
+pub(crate) fn is_response(message: &[u8]) -> bool {
+    message.get(2).is_some_and(|flags| flags & 0x80 != 0)
+}
+
+/// Whether `answer` belongs to `query`: same number, same question.
+fn is_answer(query: &[u8], answer: &[u8]) -> bool {
+    if answer.len() < HEADER || !is_response(answer) || query.get(..2) != answer.get(..2) {
+        return false;
+    }
+    if answer[4..6] == [0, 0] {
+        // Some servers leave the question out where they did not understand it.
+        return response_code(answer) != 0;
+    }
+    question(query)
+        .zip(question(answer))
+        .is_some_and(|((name, kind), (same, same_kind))| name.eq_ignore_ascii_case(same) && kind == same_kind)
+}
+
+/// The name that a message asks for, and its type with its class.
+fn question(message: &[u8]) -> Option<(&[u8], &[u8])> {
+    let mut end = HEADER;
+    while let length @ 1.. = usize::from(*message.get(end)?) {
+        end += length + 1;
+    }
+    Some((message.get(HEADER..end)?, message.get(end + 1..end + 5)?))
+}
+
+fn response_code(answer: &[u8]) -> u8 {
+    answer[3] & 0x0f
+}
+
+/// Whether a server cannot answer (SERVFAIL), does not know how (NOTIMP), or does not want to (REFUSED).
+fn is_refusal(answer: &[u8]) -> bool {
+    matches!(response_code(answer), 2 | 4 | 5)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use hickory_proto::{
+        op::{Message, Query},
+        rr::{Name, RecordType},
+    };
+
+    use super::*;
+
+    fn query(id: u16, name: &str) -> Vec<u8> {
+        let mut query = Message::query();
+        query.metadata.id = id;
+        query.add_query(Query::query(Name::from_ascii(name).unwrap(), RecordType::A));
+        query.to_vec().unwrap()
+    }
+
+    fn number(message: &[u8]) -> u16 {
+        u16::from_be_bytes([message[0], message[1]])
+    }
+
+    fn answer(query: &[u8], code: ResponseCode) -> Vec<u8> {
+        let mut answer = Message::from_vec(query).unwrap().into_response();
+        answer.metadata.response_code = code;
+        answer.to_vec().unwrap()
+    }
+
+    #[test]
+    fn an_answer_has_the_number_and_the_question() {
+        let asked = query(7, "www.example.test.");
+        assert!(is_answer(&asked, &answer(&query(7, "WWW.example.test."), ResponseCode::NoError)));
+        assert!(!is_answer(&asked, &asked), "a question");
+        assert!(!is_answer(&asked, &answer(&query(8, "www.example.test."), ResponseCode::NoError)));
+        assert!(!is_answer(&asked, &answer(&query(7, "www.example.org."), ResponseCode::NoError)));
+        let header = |flags: u8| [0, 7, 0x80, flags, 0, 0, 0, 0, 0, 0, 0, 0];
+        assert!(is_answer(&asked, &header(1)) && !is_answer(&asked, &header(0)), "a refusal may leave the question out");
+        for length in 0..asked.len() {
+            assert!(!is_answer(&asked, &answer(&asked, ResponseCode::NoError)[..length]));
+        }
+    }
+
+    /// A server that says the same to everybody.
+    async fn server(code: ResponseCode) -> SocketAddr {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let address = socket.local_addr().unwrap();
+        tokio::spawn(async move {
+            let mut buffer = [0; 512];
+            loop {
+                let (length, from) = socket.recv_from(&mut buffer).await.unwrap();
+                socket.send_to(&answer(&buffer[..length], code), from).await.unwrap();
+            }
+        });
+        address
+    }
+
+    #[tokio::test]
+    async fn a_server_that_will_not_answer_leaves_it_to_the_next() {
+        let (unwilling, unable) = (server(ResponseCode::Refused).await, server(ResponseCode::ServFail).await);
+        let (knowing, denying) = (server(ResponseCode::NoError).await, server(ResponseCode::NXDomain).await);
+        for (servers, expected) in [
+            (vec![unwilling, unable, knowing], Some(0)),
+            (vec![unable, denying, knowing], Some(3)),
+            (vec![unwilling, unable], Some(5)),
+            (vec![], None),
+        ] {
+            let said = ask_in_turn(&servers, query(1, "www.example.test.").into(), Transport::Udp).await;
+            assert_eq!(said.map(|answer| response_code(&answer)), expected, "{servers:?}");
+        }
+    }
+
+    #[tokio::test]
+    async fn questions_wait_for_sockets() {
+        let server = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        let upstreams = Arc::new(Upstreams::with_places(Servers::These(vec![server.local_addr().unwrap()]), 4));
+        let mut questions = JoinSet::new();
+        for id in 0..30 {
+            let upstreams = Arc::clone(&upstreams);
+            let ask = async move { upstreams.ask(&query(id, "www.example.test."), [10, 0, 0, 1].into(), Transport::Udp, None).await };
+            questions.spawn(ask);
+        }
+        let mut buffer = [0; 512];
+        let mut left: BTreeSet<u16> = (0..30).collect();
+        while !left.is_empty() {
+            let mut held = BTreeMap::new();
+            while held.len() < left.len().min(3) {
+                let (length, from) = server.recv_from(&mut buffer).await.unwrap();
+                // One that waits for long is asked twice.
+                held.extend(left.get(&number(&buffer)).map(|id| (*id, (buffer[..length].to_vec(), from))));
+            }
+            while let Ok((_, _)) = server.try_recv_from(&mut buffer) {
+                assert!(held.contains_key(&number(&buffer)) || !left.contains(&number(&buffer)), "more than one client's share");
+            }
+            for (id, (question, from)) in held {
+                server.send_to(&answer(&question, ResponseCode::NoError), from).await.unwrap();
+                left.remove(&id);
+            }
+        }
+        assert!(questions.join_all().await.iter().all(Result::is_ok), "nobody was refused");
+    }
+}

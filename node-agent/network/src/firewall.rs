@@ -1,0 +1,226 @@
+//! A way through this machine's firewall for what a link sends elsewhere and is answered.
+//!
+//! Docker and ufw forbid forwarding by the policy of iptables' chain `FORWARD`, firewalld by a rule at the end of its own chain. A packet must pass
+//! every such chain, so an accepting rule of ours counts only inside theirs: Docker, libvirt and flannel put theirs there too. What others begin
+//! towards the link is still up to the firewall, except through ports that were published.
+
+use std::{fmt::Write, path::Path, sync::Arc, time::Duration};
+
+use netlink_sys::protocols::NETLINK_NETFILTER;
+
+use crate::{
+    netlink::{Changes, NetlinkError},
+    nft::{self, NftError},
+};
+
+/// Others change their rules in many steps.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Nobody tells of changes to the rules of the older iptables.
+const LOOK_INTERVAL: Duration = Duration::from_secs(30);
+/// `Spec:` linux/netfilter/nfnetlink.h, `NFNLGRP_NFTABLES`.
+const NFTABLES_CHANGES: u32 = 7;
+
+/// firewalld's program, and its zone that accepts everything.
+const FIREWALLD: &str = "firewall-cmd";
+const TRUSTED: &str = "--zone=trusted";
+
+/// Why packets may not get through.
+#[derive(Debug, thiserror::Error)]
+pub enum FirewallError {
+    #[error("look at the machine's firewall")]
+    Look(#[source] NftError),
+    #[error("let {link} through chain {chain} of the machine's firewall")]
+    Open { link: String, chain: String, source: NftError },
+    #[error("watch the machine's firewall")]
+    Watch(#[source] NetlinkError),
+    #[error("network task ended early")]
+    Task(#[from] tokio::task::JoinError),
+}
+
+/// A chain that forwarded packets pass.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Chain {
+    /// Such as `ip filter FORWARD`.
+    name: String,
+    forbids: bool,
+}
+
+/// Lets packets from and to the link through every chain that may forbid them. Repeating it changes nothing.
+///
+/// # Errors
+/// A chain that cannot be changed; the others are open then.
+pub async fn open(link: &str) -> Result<(), FirewallError> {
+    let link = link.to_owned();
+    tokio::task::spawn_blocking(move || open_now(&link)).await?
+}
+
+/// Takes our rules away again.
+///
+/// # Errors
+/// A rule that stays.
+pub async fn close(link: &str) -> Result<(), FirewallError> {
+    let link = link.to_owned();
+    tokio::task::spawn_blocking(move || close_now(&link)).await?
+}
+
+/// Keeps the way open while others change their rules, as when Docker starts after the cluster. Never returns but with an error.
+///
+/// # Errors
+/// The kernel does not tell of changes.
+pub async fn keep_open(link: &str) -> Result<std::convert::Infallible, FirewallError> {
+    let changes = Arc::new(Changes::of(NETLINK_NETFILTER, NFTABLES_CHANGES).map_err(FirewallError::Watch)?);
+    let mut told = String::new();
+    loop {
+        let problem = open(link).await.err().map(|error| format!("{:#}", Chained(&error))).unwrap_or_default();
+        if !problem.is_empty() && problem != told {
+            tracing::warn!(problem, "What the nodes send to other machines may be lost");
+        }
+        told = problem;
+        let waiting = Arc::clone(&changes);
+        tokio::task::spawn_blocking(move || waiting.wait(LOOK_INTERVAL)).await?;
+        tokio::time::sleep(PAUSE).await;
+        changes.forget();
+    }
+}
+
+/// An error with its causes.
+struct Chained<'a>(&'a dyn std::error::Error);
+
+impl std::fmt::Display for Chained<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}", self.0)?;
+        let mut source = self.0.source();
+        while let Some(cause) = source {
+            write!(f, ": {cause}")?;
+            source = cause.source();
+        }
+        Ok(())
+    }
+}
+
+fn open_now(link: &str) -> Result<(), FirewallError> {
+    let mut failed = None;
+    for chain in forward_chains(&nft::list(&["list", "chains"]).map_err(FirewallError::Look)?) {
+        let rules = nft::list(&["-a", "list", "chain", &chain.name]).map_err(FirewallError::Look)?;
+        if !ours(&rules, link).is_empty() || !(chain.forbids || has_rules(&rules)) {
+            continue;
+        }
+        let outcome = match iptables(&chain.name) {
+            Some(program) => nft::run(program, &["--noflush", "--wait", "5"], &iptables_rules(link, "-I")).map(|_nothing| ()),
+            None => nft::load(&nft_rules(&chain.name, link)).or_else(|refused| match chain.name.starts_with("inet firewalld ") {
+                true => trust(link).map_err(|_no_better| refused),
+                false => Err(refused),
+            }),
+        };
+        failed = outcome.err().map(|source| FirewallError::Open { link: link.to_owned(), chain: chain.name, source }).or(failed);
+    }
+    if older_iptables() {
+        // without the first there is none of them
+        let program = older_program();
+        let is_there = nft::run(program, &["--noflush", "--test", "--wait", "5"], &iptables_rules(link, "-D")).is_ok();
+        if !is_there {
+            let opened = nft::run(program, &["--noflush", "--wait", "5"], &iptables_rules(link, "-I"));
+            let open = |source| FirewallError::Open { link: link.to_owned(), chain: "FORWARD".to_owned(), source };
+            failed = opened.err().map(open).or(failed);
+        }
+    }
+    failed.map_or(Ok(()), Err)
+}
+
+fn close_now(link: &str) -> Result<(), FirewallError> {
+    let mut text = String::new();
+    for chain in forward_chains(&nft::list(&["list", "chains"]).map_err(FirewallError::Look)?) {
+        let rules = nft::list(&["-a", "list", "chain", &chain.name]).map_err(FirewallError::Look)?;
+        for handle in ours(&rules, link) {
+            let _ = writeln!(text, "delete rule {} handle {handle}", chain.name);
+        }
+    }
+    if is_trusted(link) {
+        let _gone = nft::run(FIREWALLD, &[TRUSTED, &format!("--remove-interface={link}")], "");
+    }
+    let close = |source| FirewallError::Open { link: link.to_owned(), chain: "FORWARD".to_owned(), source };
+    if !text.is_empty() {
+        nft::load(&text).map_err(close)?;
+    }
+    if older_iptables() {
+        // it is fine if they are gone
+        let _gone = nft::run(older_program(), &["--noflush", "--wait", "5"], &iptables_rules(link, "-D"));
+    }
+    Ok(())
+}
+
+/// Asks firewalld to let a link through: newer ones let nobody else change their table.
+fn trust(link: &str) -> Result<(), NftError> {
+    if is_trusted(link) {
+        return Ok(());
+    }
+    nft::run(FIREWALLD, &[TRUSTED, &format!("--change-interface={link}")], "").map(|_nothing| ())
+}
+
+fn is_trusted(link: &str) -> bool {
+    nft::find(FIREWALLD).is_some() && nft::run(FIREWALLD, &[TRUSTED, &format!("--query-interface={link}")], "").is_ok()
+}
+
+/// The chains of others in the output of `nft list chains` that see forwarded IPv4 packets.
+fn forward_chains(text: &str) -> Vec<Chain> {
+    let (mut table, mut chain, mut found) = ("", "", Vec::new());
+    for line in text.lines().map(str::trim) {
+        if let Some(name) = line.strip_prefix("table ") {
+            table = name.trim_end_matches(['{', ' ']);
+        } else if let Some(name) = line.strip_prefix("chain ") {
+            chain = name.trim_end_matches(['{', ' ']);
+        } else if line.starts_with("type filter hook forward ")
+            && (table.starts_with("ip ") || table.starts_with("inet "))
+            && !table.contains(" trierarch")
+        {
+            found.push(Chain { name: format!("{table} {chain}"), forbids: line.contains("policy drop") });
+        }
+    }
+    found
+}
+
+/// The handles of our rules in the output of `nft -a list chain`.
+fn ours(rules: &str, link: &str) -> Vec<u64> {
+    let name = format!("\"{link}\"");
+    let lines = rules.lines().filter(|line| line.contains(&name) && line.contains("accept"));
+    lines.filter_map(|line| line.rsplit_once("# handle ")?.1.trim().parse().ok()).collect()
+}
+
+fn has_rules(rules: &str) -> bool {
+    let rule = |line: &str| line.contains("# handle ") && !line.starts_with("table ") && !line.starts_with("chain ");
+    rules.lines().map(str::trim).any(rule)
+}
+
+fn nft_rules(chain: &str, link: &str) -> String {
+    format!(
+        "insert rule {chain} oifname \"{link}\" ct state established,related accept\n\
+         insert rule {chain} oifname \"{link}\" ct status dnat accept\n\
+         insert rule {chain} iifname \"{link}\" accept\n"
+    )
+}
+
+/// As [`nft_rules`], for `iptables-restore`.
+fn iptables_rules(link: &str, action: &str) -> String {
+    format!(
+        "*filter\n\
+         {action} FORWARD -o {link} -m conntrack --ctstate RELATED,ESTABLISHED,DNAT -j ACCEPT\n\
+         {action} FORWARD -i {link} -j ACCEPT\n\
+         COMMIT\n"
+    )
+}
+
+/// The program that must write to a chain in which iptables keeps its rules: it works on no table with rules that it cannot express.
+fn iptables(chain: &str) -> Option<&'static str> {
+    let program = ["iptables-nft-restore", "iptables-restore"].into_iter().find(|program| nft::find(program).is_some());
+    program.filter(|_| chain == "ip filter FORWARD")
+}
+
+/// Whether the iptables from before nftables has rules here, which only its own program shows.
+fn older_iptables() -> bool {
+    std::fs::read_to_string(Path::new("/proc/thread-self/net/ip_tables_names"))
+        .is_ok_and(|names| names.lines().any(|name| name == "filter"))
+}
+
+fn older_program() -> &'static str {
+    if nft::find("iptables-legacy-restore").is_some() { "iptables-legacy-restore" } else { "iptables-restore" }
+}

@@ -1,0 +1,81 @@
+//! Files that change while they are in use: a laptop joins another network, a VPN comes up.
+
+use std::{
+    fs::{self, Metadata},
+    os::unix::fs::MetadataExt,
+    path::PathBuf,
+    sync::Arc,
+};
+
+use parking_lot::Mutex;
+
+use super::{Resolver, parse};
+
+/// What a file says now: it is read again when it has changed. Usually it is a link to one that is replaced by another.
+#[derive(Debug)]
+pub struct Followed<T> {
+    path: PathBuf,
+    parse: fn(&str) -> T,
+    /// What was read, and from which state of the file.
+    read: Mutex<(Option<State>, Arc<T>)>,
+}
+
+/// A `resolv.conf`.
+pub type ResolvFile = Followed<Resolver>;
+
+/// What differs when a file has been written or replaced, as libc compares it: device, inode, size, and both times.
+type State = (u64, u64, u64, [i64; 4]);
+
+impl ResolvFile {
+    /// The file need not exist.
+    pub fn new(path: impl Into<PathBuf>) -> ResolvFile {
+        Followed::parsed(path.into(), parse)
+    }
+}
+
+impl<T: Default> Followed<T> {
+    pub(crate) fn parsed(path: PathBuf, parse: fn(&str) -> T) -> Followed<T> {
+        Followed { path, parse, read: Mutex::default() }
+    }
+
+    /// What it says now; as if it were empty if it is gone.
+    pub fn current(&self) -> Arc<T> {
+        let state = fs::metadata(&self.path).ok().map(|metadata| state(&metadata));
+        let mut read = self.read.lock();
+        if read.0 != state {
+            // what is written from here on changes the state once more
+            *read = (state, Arc::new((self.parse)(&fs::read_to_string(&self.path).unwrap_or_default())));
+        }
+        Arc::clone(&read.1)
+    }
+}
+
+fn state(metadata: &Metadata) -> State {
+    let times = [metadata.mtime(), metadata.mtime_nsec(), metadata.ctime(), metadata.ctime_nsec()];
+    (metadata.dev(), metadata.ino(), metadata.size(), times)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_replaced_link_leads_to_the_new_servers() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = |name: &str| folder.path().join(name);
+        let file = ResolvFile::new(path("resolv.conf"));
+        assert_eq!(*file.current(), Resolver::default());
+        for (name, server) in [("home", "192.0.2.1"), ("office", "192.0.2.2")] {
+            fs::write(path(name), format!("nameserver {server}\n")).unwrap();
+            symlink(name, path("new")).unwrap();
+            fs::rename(path("new"), path("resolv.conf")).unwrap();
+            assert_eq!(file.current().nameservers, [server]);
+        }
+        fs::write(path("office"), "nameserver 192.0.2.2\nnameserver 192.0.2.3\n").unwrap();
+        assert_eq!(file.current().nameservers.len(), 2, "written in place");
+        fs::remove_file(path("resolv.conf")).unwrap();
+        assert_eq!(*file.current(), Resolver::default());
+    }
+}

@@ -1,0 +1,98 @@
+//! Which networks are in use around this machine, so that a new one can keep out of their way.
+
+use std::net::Ipv4Addr;
+
+use crate::{Cidr, link::Links, netlink::NetlinkError};
+
+/// Where a route of this machine leads.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Destination {
+    pub block: Cidr,
+    /// The link, for people; empty when there are several.
+    pub link: String,
+}
+
+/// The destinations of this machine's routes, those of VPNs with tables of their own too.
+///
+/// # Errors
+/// The kernel refuses to tell.
+pub fn destinations() -> Result<Vec<Destination>, NetlinkError> {
+    let mut links = Links::here()?;
+    let names = links.list()?;
+    let name = |index| names.iter().find(|link| link.index == index).map(|link| link.name.clone()).unwrap_or_default();
+    Ok(links.destinations()?.into_iter().map(|(index, block)| Destination { block, link: name(index) }).collect())
+}
+
+/// Whether this machine has a link of that name.
+///
+/// # Errors
+/// The kernel refuses to tell.
+pub fn has_link(name: &str) -> Result<bool, NetlinkError> {
+    Ok(Links::here()?.find(name)?.is_some())
+}
+
+/// How much a new network would be in the way of others.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Conflict<'a> {
+    /// Nobody knows a way there.
+    None,
+    /// It is a small part of a network that a route leads to, such as a VPN's 10.0.0.0/8: only that part would be hidden.
+    Hides(&'a str),
+    /// It is in use itself, or a part of it.
+    Takes(&'a str),
+}
+
+/// What is in the way of a new network: the worst.
+pub fn conflict(destinations: &[Destination], network: Cidr) -> Conflict<'_> {
+    let each = destinations.iter().map(|known| match known.block.prefix() >= network.prefix() {
+        true if network.contains(known.block.network()) => Conflict::Takes(&known.link),
+        false if known.block.contains(network.network()) => Conflict::Hides(&known.link),
+        _ => Conflict::None,
+    });
+    each.max().unwrap_or(Conflict::None)
+}
+
+/// The first of these networks that is in nobody's way, else the first that hides only a part of another; `None` if all are in use.
+pub fn free_network(destinations: &[Destination], candidates: &[Ipv4Addr], prefix: u8) -> Option<Ipv4Addr> {
+    let rated = candidates.iter().filter_map(|address| match conflict(destinations, Cidr::new(*address, prefix)?) {
+        Conflict::None => Some((0, *address)),
+        Conflict::Hides(_) => Some((1, *address)),
+        Conflict::Takes(_) => None,
+    });
+    // of equals the first
+    rated.min_by_key(|(rating, _)| *rating).map(|(_, address)| address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn known(blocks: &[&str]) -> Vec<Destination> {
+        blocks.iter().map(|block| Destination { block: block.parse().unwrap(), link: (*block).to_owned() }).collect()
+    }
+
+    #[test]
+    fn a_network_that_is_in_use_is_found() {
+        let destinations = known(&["10.142.0.0/24", "192.168.0.0/16", "10.99.0.5/32"]);
+        for (network, expected) in [
+            ("10.142.0.0/24", Conflict::Takes("10.142.0.0/24")),
+            ("10.142.1.0/24", Conflict::None),
+            ("192.168.7.0/24", Conflict::Hides("192.168.0.0/16")),
+            ("10.99.0.0/24", Conflict::Takes("10.99.0.5/32")),
+            ("10.131.0.0/24", Conflict::None),
+        ] {
+            assert_eq!(conflict(&destinations, network.parse().unwrap()), expected, "{network}");
+        }
+    }
+
+    #[test]
+    fn a_new_network_keeps_out_of_the_way() {
+        let candidates = [[10, 131, 0, 0], [10, 132, 0, 0], [192, 168, 131, 0]].map(Ipv4Addr::from);
+        let free = |blocks: &[&str]| free_network(&known(blocks), &candidates, 24).map(|address| address.to_string());
+        assert_eq!(free(&[]).as_deref(), Some("10.131.0.0"));
+        assert_eq!(free(&["10.131.0.0/24"]).as_deref(), Some("10.132.0.0"));
+        assert_eq!(free(&["10.0.0.0/8"]).as_deref(), Some("192.168.131.0"), "a VPN keeps all of its network");
+        assert_eq!(free(&["10.0.0.0/8", "192.168.0.0/16", "10.131.0.0/25"]).as_deref(), Some("10.132.0.0"));
+        assert_eq!(free(&["10.131.0.0/24", "10.132.0.0/24", "192.168.131.7/32"]), None);
+    }
+}

@@ -1,0 +1,190 @@
+//! A machine's name servers, lent to another network namespace. Needs root; fails, never skips, without it.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails here")]
+
+mod world;
+
+use std::{
+    fs,
+    net::{Ipv4Addr, SocketAddr},
+    os::unix::fs::symlink,
+    path::PathBuf,
+    sync::{Arc, mpsc},
+    thread,
+};
+
+use hickory_proto::{
+    op::{Message, ResponseCode},
+    rr::{
+        RData, Record, RecordType,
+        rdata::{A, NULL},
+    },
+};
+use tokio::sync::oneshot;
+use trierarch_network::dns::relay::{CONTAINER, Relay, Sockets};
+use world::{
+    Space,
+    dns::{addresses, always, ask, query, serve},
+};
+
+/// Where the relay listens, in a namespace of its own.
+const RELAY: Ipv4Addr = Ipv4Addr::new(10, 131, 0, 2);
+
+/// A machine with a `resolv.conf`, and a relay of it.
+struct Machine {
+    space: Space,
+    elsewhere: Space,
+    folder: tempfile::TempDir,
+    stop: Option<oneshot::Sender<()>>,
+    relaying: Option<thread::JoinHandle<()>>,
+}
+
+impl Machine {
+    fn new(resolv_conf: Option<&str>) -> Machine {
+        let (space, elsewhere, folder) = (Space::new(), Space::new(), tempfile::tempdir().unwrap());
+        space.look("ip", &["link", "set", "lo", "up"]);
+        elsewhere.look("ip", &["link", "set", "lo", "up"]);
+        elsewhere.look("ip", &["address", "add", &format!("{RELAY}/32"), "dev", "lo"]);
+        let (stop, stopped) = oneshot::channel();
+        let mut machine = Machine { space, elsewhere, folder, stop: Some(stop), relaying: None };
+        resolv_conf.inspect(|text| machine.join_network("first", text));
+        let (ready, is_ready) = mpsc::channel();
+        let (here, there, file) = (machine.space.clone(), Arc::clone(&machine.elsewhere.0), machine.resolv_conf());
+        machine.relaying = Some(thread::spawn(move || {
+            here.block_on(async move {
+                let relay = Relay::start(there, SocketAddr::from((RELAY, 53)), file).await.unwrap();
+                ready.send(()).unwrap();
+                let _ = stopped.await;
+                drop(relay);
+            });
+        }));
+        is_ready.recv().unwrap();
+        machine
+    }
+
+    fn resolv_conf(&self) -> PathBuf {
+        self.folder.path().join("resolv.conf")
+    }
+
+    /// The file is a link, and another link takes its place, as network managers do it.
+    fn join_network(&self, name: &str, resolv_conf: &str) {
+        let path = |name: &str| self.folder.path().join(name);
+        fs::write(path(name), resolv_conf).unwrap();
+        symlink(name, path("new")).unwrap();
+        fs::rename(path("new"), self.resolv_conf()).unwrap();
+    }
+
+    fn ask(&self, query: &Message, by_tcp: bool) -> Message {
+        ask(&self.elsewhere, RELAY, query, by_tcp)
+    }
+
+    /// The addresses of a name, as somebody elsewhere learns them.
+    fn resolve(&self, name: &str) -> Vec<Ipv4Addr> {
+        addresses(&self.ask(&query(name, RecordType::A), false))
+    }
+}
+
+impl Drop for Machine {
+    fn drop(&mut self) {
+        drop(self.stop.take());
+        let _panicked = self.relaying.take().map(thread::JoinHandle::join);
+    }
+}
+
+#[test]
+fn servers_that_only_the_machine_reaches_answer_elsewhere() {
+    let machine = Machine::new(Some("nameserver 127.0.0.53\noptions edns0 trust-ad\nsearch .\n"));
+    machine.space.look("ip", &["link", "add", "wlan0", "type", "bridge"]);
+    machine.space.look("ip", &["link", "set", "wlan0", "up"]);
+    for address in ["2001:db8::53/64", "fe80::53/64"] {
+        machine.space.look("ip", &["address", "add", address, "dev", "wlan0", "nodad"]);
+    }
+    for (last, address) in [(1, "127.0.0.53"), (2, "127.0.0.1"), (3, "::1"), (4, "2001:db8::53"), (5, "fe80::53%wlan0")] {
+        serve(&machine.space, address, always(last));
+    }
+    assert_eq!(machine.resolve("www.example.test."), [Ipv4Addr::new(192, 0, 2, 1)]);
+    for (network, resolv_conf, last) in [
+        ("dnsmasq", "nameserver 127.0.0.1\n", 2),
+        ("loopback6", "nameserver ::1\n", 3),
+        ("ipv6", "nameserver 2001:db8::53\n", 4),
+        ("scoped", "nameserver fe80::53%wlan0\n", 5),
+        ("nameless", "search example.test\n", 2),
+        ("one-is-gone", "nameserver 127.0.0.9\nnameserver 127.0.0.53\n", 1),
+    ] {
+        machine.join_network(network, resolv_conf);
+        assert_eq!(machine.resolve("www.example.test."), [Ipv4Addr::new(192, 0, 2, last)], "{network}");
+    }
+}
+
+#[test]
+fn without_any_server_the_client_hears_so() {
+    let machine = Machine::new(None);
+    for by_tcp in [false, true] {
+        assert_eq!(machine.ask(&query("www.example.test.", RecordType::A), by_tcp).metadata.response_code, ResponseCode::ServFail);
+    }
+    serve(&machine.space, "127.0.0.1", always(1));
+    assert_eq!(machine.resolve("www.example.test."), [Ipv4Addr::new(192, 0, 2, 1)], "as soon as there is one");
+    fs::write(machine.folder.path().join("hosts"), "192.0.2.9 www.example.test\n").unwrap();
+    assert_eq!(machine.resolve("www.example.test."), [Ipv4Addr::new(192, 0, 2, 9)], "the machine's own file comes first");
+}
+
+#[test]
+fn answers_pass_as_they_are() {
+    let machine = Machine::new(Some("nameserver 127.0.0.53\n"));
+    let strange = RecordType::from(65_280);
+    serve(&machine.space, "127.0.0.53", move |query: &Message, by_tcp: bool| {
+        let mut answer = query.clone().into_response();
+        answer.metadata.authentic_data = true;
+        let name = answer.queries[0].name().clone();
+        if answer.queries[0].query_type() == strange {
+            let data = RData::Unknown { code: strange, rdata: NULL::with(vec![1, 2, 3]) };
+            answer.add_answer(Record::from_rdata(name, 7, data));
+        } else if by_tcp {
+            answer.add_answers((0..1000).map(|n| Record::from_rdata(name.clone(), 60, RData::A(A(Ipv4Addr::from(n))))));
+        } else {
+            answer.metadata.truncation = true;
+        }
+        answer
+    });
+    let mut asked = query("www.example.test.", strange);
+    asked.edns.get_or_insert_default().set_max_payload(4096);
+    let answer = machine.ask(&asked, false);
+    assert!(answer.metadata.authentic_data);
+    assert_eq!(answer.edns.map(|edns| edns.max_payload()), Some(4096));
+    assert!(matches!(&answer.answers[0].data, RData::Unknown { rdata, .. } if rdata.anything == [1, 2, 3]));
+    assert_eq!(answer.answers[0].ttl, 7);
+    let large = query("large.example.test.", RecordType::A);
+    let cut = machine.ask(&large, false);
+    assert!(cut.metadata.truncation && cut.answers.is_empty());
+    assert_eq!(machine.ask(&large, true).answers.len(), 1000);
+}
+
+#[test]
+fn a_container_asks_at_an_address_of_its_own() {
+    let (machine, container) = (Space::new(), Space::new());
+    for space in [&machine, &container] {
+        space.look("ip", &["link", "set", "lo", "up"]);
+    }
+    serve(&machine, "127.0.0.53", always(5));
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("resolv.conf");
+    fs::write(&file, "nameserver 127.0.0.53\n").unwrap();
+    let sockets = machine.block_on(Sockets::in_container(Arc::clone(&container.0))).unwrap();
+    // its own name server has the port for itself
+    serve(&container, "0.0.0.0", always(6));
+    let asked = query("www.example.test.", RecordType::A);
+    let asking = [false, true].map(|by_tcp| {
+        let (container, asked) = (container.clone(), asked.clone());
+        thread::spawn(move || addresses(&ask(&container, CONTAINER, &asked, by_tcp)))
+    });
+    // another process answers, whenever it is there
+    let sockets = Sockets::from_descriptors(sockets.into_descriptors()).unwrap();
+    machine.block_on(async {
+        let relay = Relay::serve(sockets, file).unwrap();
+        for asking in asking {
+            let heard = tokio::task::spawn_blocking(|| asking.join().unwrap()).await.unwrap();
+            assert_eq!(heard, [Ipv4Addr::new(192, 0, 2, 5)]);
+        }
+        drop(relay);
+    });
+    assert_eq!(addresses(&ask(&container, Ipv4Addr::LOCALHOST, &asked, false)), [Ipv4Addr::new(192, 0, 2, 6)]);
+}

@@ -1,0 +1,89 @@
+//! Asking for names, and answering.
+
+use std::{
+    io::{Read, Write},
+    net::{Ipv4Addr, TcpListener, TcpStream, UdpSocket},
+    thread,
+};
+
+use hickory_proto::{
+    op::{Message, Query},
+    rr::{Name, RData, Record, RecordType, rdata::A},
+};
+
+use super::Space;
+
+pub(crate) fn query(name: &str, kind: RecordType) -> Message {
+    let mut query = Message::query();
+    query.metadata.recursion_desired = true;
+    query.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+    query
+}
+
+/// What the server at `server`, port 53, says to somebody in `from`.
+pub(crate) fn ask(from: &Space, server: Ipv4Addr, query: &Message, by_tcp: bool) -> Message {
+    let bytes = query.to_vec().unwrap();
+    if by_tcp {
+        let mut stream = from.connect(server, 53).unwrap();
+        write_framed(&mut stream, &bytes);
+        return Message::from_vec(&read_framed(&mut stream)).unwrap();
+    }
+    let socket = from.udp_socket();
+    socket.connect((server, 53)).unwrap();
+    socket.send(&bytes).unwrap();
+    let mut buffer = [0; 4096];
+    let length = socket.recv(&mut buffer).unwrap();
+    Message::from_vec(&buffer[..length]).unwrap()
+}
+
+pub(crate) fn addresses(answer: &Message) -> Vec<Ipv4Addr> {
+    let mut found: Vec<Ipv4Addr> =
+        answer.answers.iter().filter_map(|record| if let RData::A(A(ip)) = record.data { Some(ip) } else { None }).collect();
+    found.sort();
+    found
+}
+
+/// Makes an answer; it is told whether the question came by TCP.
+pub(crate) trait Answer: Fn(&Message, bool) -> Message + Send + Clone + 'static {}
+impl<F: Fn(&Message, bool) -> Message + Send + Clone + 'static> Answer for F {}
+
+/// A name server in `space`, port 53 of `address`.
+pub(crate) fn serve(space: &Space, address: &str, answer: impl Answer) {
+    let (tcp, udp) = space.run(|| (TcpListener::bind((address, 53)).unwrap(), UdpSocket::bind((address, 53)).unwrap()));
+    let by_udp = answer.clone();
+    thread::spawn(move || {
+        let mut buffer = [0; 4096];
+        while let Ok((length, from)) = udp.recv_from(&mut buffer) {
+            let query = Message::from_vec(&buffer[..length]).unwrap();
+            udp.send_to(&by_udp(&query, false).to_vec().unwrap(), from).unwrap();
+        }
+    });
+    thread::spawn(move || {
+        while let Ok((mut stream, _)) = tcp.accept() {
+            let query = Message::from_vec(&read_framed(&mut stream)).unwrap();
+            write_framed(&mut stream, &answer(&query, true).to_vec().unwrap());
+        }
+    });
+}
+
+/// Every name has this address, `192.0.2.LAST`.
+pub(crate) fn always(last: u8) -> impl Answer {
+    move |query: &Message, _by_tcp: bool| {
+        let mut answer = query.clone().into_response();
+        let name = answer.queries[0].name().clone();
+        answer.add_answer(Record::from_rdata(name, 60, RData::A(A(Ipv4Addr::new(192, 0, 2, last)))));
+        answer
+    }
+}
+
+fn write_framed(stream: &mut TcpStream, bytes: &[u8]) {
+    stream.write_all(&[u16::try_from(bytes.len()).unwrap().to_be_bytes().as_slice(), bytes].concat()).unwrap();
+}
+
+fn read_framed(stream: &mut TcpStream) -> Vec<u8> {
+    let mut length = [0; 2];
+    stream.read_exact(&mut length).unwrap();
+    let mut bytes = vec![0; usize::from(u16::from_be_bytes(length))];
+    stream.read_exact(&mut bytes).unwrap();
+    bytes
+}
