@@ -5,9 +5,12 @@
 #   raft/rocksdb.sh path             where the archive is, or will be
 #
 # A plain `cargo build` works without this script and takes about 15 minutes for RocksDB alone on two cores. Here the crate's own
-# vendored sources are compiled folder by folder as unity builds (one translation unit that includes many files), which spends the
-# time on code instead of on reading the same headers 342 times. The defines are those of librocksdb-sys' build.rs for Linux.
+# vendored sources are compiled as a few unity builds (one translation unit that includes many files), which spends the time on code
+# instead of on reading the same headers 342 times. The defines are those of librocksdb-sys' build.rs for Linux.
+#
+# Settings: CXX, TRIERARCH_CACHE.
 set -euo pipefail
+shopt -s extglob
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 crate_version() { awk -v name="\"$1\"" '$1 == "name" {hit = ($3 == name)} $1 == "version" && hit {gsub(/"/, "", $3); print $3; exit}' Cargo.lock; }
@@ -15,16 +18,37 @@ die() { echo "rocksdb.sh: $*" >&2; exit 1; }
 
 version=$(crate_version librocksdb-sys)
 [ -n "$version" ] || die "Cargo.lock names no librocksdb-sys"
-flags=(-std=c++20 -O2 -DNDEBUG -fPIC -w -include cstdint -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DLZ4=1 -DOS_LINUX
+flags=(-std=c++20 -DNDEBUG -fPIC -fvisibility=hidden -ffunction-sections -fdata-sections -w
+  -include cstdint -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DLZ4=1 -DOS_LINUX
   -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT
   -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT)
 [ "$(uname -m)" != x86_64 ] || flags+=(-march=x86-64-v2)
-compiler=${CXX:-g++}
-stamp=$(printf '%s\n' "$version" "$compiler" "${flags[@]}" | sha256sum | cut -c1-12)
+
+# unit_of FILE: the translation unit that a source file goes into.
+# `unused` is not compiled: the linker drops the C functions that lead there, and names the missing symbol if the store begins to call one.
+# `cold` is compiled without optimisation: it runs when a database is opened, or belongs to an option that the store does not set.
+unit_of() {
+  case $1 in
+    util/build_version.cc | tools/* | test_util/transaction* | utilities/fault_injection* | utilities/transactions/[!s]*) echo unused ;;
+    utilities/@(backup|blob_db|persistent_cache|simulator_cache|secondary_index|sorted_run_builder|option_change_migration)/*) echo unused ;;
+    utilities/* | options/* | trace_replay/* | test_util/* | db/wide/* | table/@(adaptive|cuckoo|plain)/*) echo cold ;;
+    db/@(repair|experimental|external_sst_file_ingestion_job|import_column_family_job|forward_iterator|transaction_log_impl).cc) echo cold ;;
+    db/db_impl/@(compacted_db_impl|db_impl_follower|db_impl_secondary).cc | db/compaction/*@(_universal|_fifo|_service_job).cc) echo cold ;;
+    env/@(mock_env|env_encryption|env_chroot|fs_remap|fs_on_demand|file_system_tracer).cc | table/sst_file_*) echo cold ;;
+    db/*/*) echo db_impl ;;
+    db/*) echo db ;;
+    table/*) echo table ;;
+    *) echo base ;;
+  esac
+}
+# Of an inline function that several units hold, the linker keeps the first: `cold` comes last.
+units=(db db_impl table base cold)
+
+stamp=$(printf '%s\n' "$version" "${CXX:-}" "${flags[@]}" "$(declare -f unit_of)" | sha256sum | cut -c1-12)
 archive_dir=${TRIERARCH_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/trierarch}/rocksdb-$version-$stamp
 
 build() {
-  local registry source lz4 work unit=0 count=0 folder='' file
+  local registry source lz4 file compiler=${CXX:-g++}
   cargo fetch --quiet
   registry=${CARGO_HOME:-$HOME/.cargo}/registry/src
   source=$(echo "$registry"/*/"librocksdb-sys-$version")
@@ -33,26 +57,23 @@ build() {
   [ -f "$lz4/lz4.h" ] || lz4=$lz4/lib
   [ -f "$lz4/lz4.h" ] || die "no lz4.h below $registry"
   work=$(mktemp -d); trap 'rm -rf "${work:-}"' EXIT
-  # 60 files at most in a unit, and never two folders in one: their file-local names stay apart
+  # clang is the faster of the two, where it finds a C++ library that it can read
+  if [ -z "${CXX:-}" ] && clang++ -std=c++20 -fsyntax-only -include chrono -include memory -x c++ /dev/null 2>/dev/null; then compiler=clang++; fi
   while read -r file; do
-    [ "$file" != util/build_version.cc ] || continue
-    if [ "$(dirname "$file")" != "$folder" ] || [ "$count" -ge 60 ]; then
-      folder=$(dirname "$file"); count=0; unit=$((unit + 1))
-    fi
-    count=$((count + 1))
-    echo "#include \"rocksdb/$file\"" >>"$work/unit$unit.cc"
-  done < <(awk -F/ '{name = $NF; path = $0; sub("/" name "$", "", path); print path "\t" $0}' "$source/rocksdb_lib_sources.txt" | sort -s -k1,1 | cut -f2)
-  echo '#include "build_version.cc"' >"$work/unit0.cc"
-  echo "rocksdb.sh: building RocksDB $version once for this machine ($((unit + 1)) units, about 7 minutes on 2 cores)" >&2
-  # the largest units first, so that the last one does not run alone
-  find "$work" -name '*.cc' -printf '%s %p\n' | sort -rn | cut -d' ' -f2 |
+    echo "#include \"rocksdb/$file\"" >>"$work/$(unit_of "$file").cc"
+  done < <(grep . "$source/rocksdb_lib_sources.txt")
+  echo '#include "build_version.cc"' >>"$work/cold.cc"
+  echo "rocksdb.sh: building RocksDB $version once for this machine (${#units[@]} units)" >&2
+  printf '%s\n' "${units[@]/#/$work/}" |
     xargs -P "$(nproc)" -I{} sh -c '
       unit=$1; shift
-      "$@" -c "$unit" -o "${unit%.cc}.o" || exit 255
-      echo "rocksdb.sh: compiled $(basename "$unit")" >&2' sh {} \
+      case $unit in */cold) level=-O0 ;; *) level=-O2 ;; esac
+      "$@" $level -c "$unit.cc" -o "$unit.o" || exit 255
+      echo "rocksdb.sh: compiled ${unit##*/}" >&2' sh {} \
       "$compiler" "${flags[@]}" -I"$source" -I"$source/rocksdb/include" -I"$source/rocksdb" -I"$lz4"
   mkdir -p "$archive_dir"
-  ar crs "$work/librocksdb.a" "$work"/*.o
+  # one object, because the members of an archive are linked in the order in which they are needed
+  (cd "$work" && ld -r -o rocksdb.o "${units[@]/%/.o}" && ar crs librocksdb.a rocksdb.o)
   mv "$work/librocksdb.a" "$archive_dir/librocksdb.a"
 }
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use cgroups_rs::CgroupPid;
-use cgroups_rs::fs::cgroup::Cgroup;
-use cgroups_rs::fs::cpu::CpuController;
-use cgroups_rs::fs::hierarchies;
-use cgroups_rs::fs::memory::MemController;
+use cgroups_rs::cgroup::Cgroup;
+use cgroups_rs::cpu::CpuController;
+use cgroups_rs::hierarchies;
+use cgroups_rs::memory::MemController;
 use nix::unistd::{AccessFlags, access};
 use trierarch_runtime::unified;
 

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use cgroups_rs::fs::hierarchies::{UNIFIED_MOUNTPOINT, V1, is_cgroup2_unified_mode};
-use cgroups_rs::fs::{Cgroup, Controllers};
+use cgroups_rs::hierarchies::{UNIFIED_MOUNTPOINT, V1, is_cgroup2_unified_mode};
+use cgroups_rs::{Cgroup, Controllers};
 
 use crate::error::{Error, Result};
 use crate::probe::CgroupMode;
@@ -65,7 +65,7 @@ impl Cgroups {
         let v1 = V1::new();
         let mounts: Vec<_> = V1_CONTROLLERS
             .into_iter()
-            .filter_map(|(name, controller)| v1.get_mount_point(controller).map(|(mount_point, _)| (name, mount_point)))
+            .filter_map(|(name, controller)| v1.get_mount_point(controller).map(|mount_point| (name, mount_point)))
             .filter(|(_, dir)| dir.is_dir())
             .collect();
         let mode = if mounts.is_empty() { CgroupMode::None } else { CgroupMode::V1 };
@@ -75,7 +75,7 @@ impl Cgroups {
     /// The v2 hierarchy mounted there.
     pub(crate) fn v2_at(mount: &Path, parent: &str, sys: Arc<dyn Sys>) -> Cgroups {
         let mounts = vec![("", mount.to_path_buf())];
-        Cgroups { mode: CgroupMode::V2, mounts, parent: parent.trim_matches('/').to_owned(), v1: V1::default(), sys }
+        Cgroups { mode: CgroupMode::V2, mounts, parent: parent.trim_matches('/').to_owned(), v1: V1::new(), sys }
     }
 
     fn v2_root(&self) -> PathBuf {
