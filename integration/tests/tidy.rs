@@ -114,20 +114,20 @@ fn a_path_is_found_alone_and_in_a_list() {
     }
 }
 
-/// Where the source of a crate is, the file at its top, and how others would import it.
-const TOPS: &[(&str, &str, &[&str])] = &[("raft/src", "store", &["store", "Store"])];
+/// Where the source of a crate is, the file at its top, how others would import it, and the files above it, which may.
+const TOPS: &[(&str, &str, &[&str], &[&str])] = &[("raft/src", "store", &["store", "Store"], &["lib"]), ("controlplane/apiserver/src", "dispatch", &["dispatch"], &["lib", "connection/mod"])];
 
 /// The file at the top of a crate knows all others. What they need of it belongs in a file below them, or all of them are one circle.
 #[test]
 fn nothing_below_imports_the_file_at_the_top() {
-    for &(source, top, paths) in TOPS {
+    for &(source, top, paths, above) in TOPS {
         let source = root().join(source);
         let files: Vec<_> = sources().into_iter().filter(|path| path.starts_with(&source)).collect();
         assert!(files.contains(&source.join(top).with_extension("rs")), "{top} is not there any more");
         // tests may use everything
         let is_below = |path: &&PathBuf| {
             let within = path.strip_prefix(&source).expect("it is there").with_extension("");
-            !within.iter().any(|part| part == "tests") && within != Path::new("lib") && within != Path::new(top)
+            !within.iter().any(|part| part == "tests") && !above.iter().any(|file| within == Path::new(file)) && within != Path::new(top)
         };
         let imports_it = |path: &&PathBuf| {
             let content = text(path);

@@ -10,7 +10,7 @@ use trierarch_api::decode::SCHEME;
 use trierarch_api::{ApiError, GroupResource, Kind, Object, ObjectKey, Path, Problems, Snapshot as _};
 
 use crate::apiserver::ApiServer;
-use crate::dispatch::{Admitted, Answer};
+use crate::call::{Admitted, Answer};
 use crate::list;
 use crate::pipeline::commit::{self, Companions, Expect, Outcome};
 use crate::pipeline::{Ctx, admit, decode, encode, metadata};
@@ -375,19 +375,6 @@ fn settle_finalizers(kind: &Kind, value: &mut Value, options: &DeleteOptions) {
     } else {
         metadata.insert("finalizers".to_owned(), json!(new));
     }
-}
-
-/// Whether an object that is being deleted has nothing left that keeps it.
-pub(crate) fn nothing_holds(kind: &Kind, value: &Value) -> bool {
-    let metadata = &value["metadata"];
-    let held = |finalizers: &Value| finalizers.as_array().is_some_and(|list| !list.is_empty());
-    if metadata["deletionTimestamp"].is_null() || held(&metadata["finalizers"]) {
-        return false;
-    }
-    if kind.group.is_empty() && kind.plural == "namespaces" {
-        return !held(&value["spec"]["finalizers"]);
-    }
-    metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use trierarch_api::{ApiError, Kind, Scope, Subresource, Verb};
 
 use crate::apiserver::ApiServer;
 use crate::authenticate::Headers as _;
-use crate::dispatch::{Admitted, Answer};
+use crate::call::{Admitted, Answer};
 use crate::negotiate;
 use crate::pipeline::encode;
 

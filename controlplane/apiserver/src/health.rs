@@ -5,7 +5,8 @@ use std::time::Duration;
 use trierarch_api::ApiError;
 
 use crate::apiserver::ApiServer;
-use crate::dispatch::Answer;
+use crate::call::Answer;
+use crate::metrics::{Levels, Metrics};
 use crate::request::Options;
 
 /// How long a quorum is waited for.
@@ -65,4 +66,20 @@ pub(crate) async fn one(server: &ApiServer, which: &str, name: &str) -> Result<A
         Ok(()) => Answer::text(200, "ok"),
         Err(why) => Answer::text(503, format!("internal server error: {why}\n")),
     })
+}
+
+impl Metrics {
+    /// `/metrics`
+    pub fn answer(&self, server: &ApiServer) -> Answer {
+        let levels = Levels {
+            revision: server.store.view().revision(),
+            connections: server.connections.count(),
+            unread_bytes: server.unread.bytes(),
+            body_bytes: server.bodies.held_bytes(),
+        };
+        match self.encode(&levels) {
+            Ok(text) => Answer::full(200, "application/openmetrics-text; version=1.0.0; charset=utf-8", text),
+            Err(error) => Answer::text(500, error.to_string()),
+        }
+    }
 }

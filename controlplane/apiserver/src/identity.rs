@@ -88,3 +88,16 @@ impl User {
         info
     }
 }
+
+/// What a connection's TLS handshake proved; computed once per connection.
+#[derive(Clone, Debug, Default)]
+pub struct Peer {
+    /// The user of a client certificate.
+    pub user: Option<User>,
+    /// The common name of a front proxy's certificate.
+    pub front_proxy: Option<String>,
+    /// A certificate was shown that no authority vouches for, or not any more.
+    pub refused: bool,
+    /// The client's address.
+    pub address: Option<std::net::SocketAddr>,
+}

@@ -14,9 +14,10 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use trierarch_api::{ApiError, Reason};
 
-use crate::pipeline::decode::BODY_BYTES_MAX;
 use crate::{clock, flow};
 
+/// The largest body that is read.
+pub const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// What the bodies of all requests may hold together.
 const ROOM_BYTES: usize = 64 << 20;
 /// A body must bring so much in each stretch of this time, or its end. The slowest link that somebody works over brings more.

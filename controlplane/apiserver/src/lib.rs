@@ -5,6 +5,8 @@
 //!
 //! Begin with [`request`] (what a path means), then [`dispatch`] (the order of the steps), then [`pipeline`] (a write), [`list`] and
 //! [`watch`] (the reads). [`server`] and `connection` are the only parts that know sockets; [`local`] is the same pipeline without them.
+//!
+//! Nothing below [`dispatch`] imports it: requests and answers are in [`call`], the store as objects in [`view`].
 
 // the layouts of requests within connections within servers nest deeply
 #![recursion_limit = "256"]
@@ -13,12 +15,16 @@ pub mod clock;
 pub mod config;
 pub mod identity;
 pub mod request;
+mod settings;
+pub mod view;
+mod wire;
 
 pub mod authenticate;
 pub mod authorize;
 pub mod negotiate;
 
 pub mod apiserver;
+pub mod call;
 pub mod dispatch;
 pub mod flow;
 pub mod health;
@@ -39,6 +45,7 @@ pub mod write;
 
 pub mod discovery;
 pub mod openapi;
+mod openapi_cache;
 pub mod service_ip;
 pub mod subresource;
 

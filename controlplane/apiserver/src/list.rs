@@ -16,15 +16,16 @@ use trierarch_api::{
 };
 use trierarch_raft::Record;
 
-use crate::apiserver::{ApiServer, StoreSnapshot, object_of, store_error};
+use crate::apiserver::ApiServer;
+use crate::call::{Admitted, Answer, Body, Made};
 use crate::connection::unread::Basis;
-use crate::dispatch::{Admitted, Answer, Body, Made};
 use crate::heavy::HEAVY_BYTES;
 use crate::negotiate::{self, Chosen, Encoding, Form};
 use crate::pipeline::encode;
 use crate::read;
 use crate::request::Options;
 use crate::table::{self, Include};
+use crate::view::{StoreSnapshot, object_of, store_error};
 
 /// Which objects of a resource a client wants.
 #[derive(Clone, Debug, Default)]

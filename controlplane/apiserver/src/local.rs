@@ -10,7 +10,7 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::{ApiError, GroupResource, Kind, Object, ObjectKey, Registry, Snapshot, Subresource};
 use trierarch_raft::{Event, EventKind, Term, WatchError};
 
-use crate::apiserver::{ApiServer, object_of};
+use crate::apiserver::ApiServer;
 use crate::clock::Deadline;
 use crate::delete::{self, Deleted, Preconditions};
 use crate::identity::User;
@@ -18,6 +18,7 @@ use crate::patch::{self, Type};
 use crate::pipeline::{Ctx, encode};
 use crate::request::Options;
 use crate::subresource::binding;
+use crate::view::object_of;
 use crate::write::{self, Source, Target, object_namespace};
 
 const TIMEOUT: Duration = Duration::from_secs(34);

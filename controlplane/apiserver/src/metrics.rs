@@ -13,9 +13,7 @@ use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Registry;
 use trierarch_api::Kind;
 
-use crate::apiserver::ApiServer;
 use crate::clock;
-use crate::dispatch::Answer;
 use crate::request::RequestInfo;
 
 /// Verbs of requests for resources, and methods of all others.
@@ -88,6 +86,14 @@ pub struct Timer<'a> {
     since: Instant,
 }
 
+/// What is not counted along the way, but read when the metrics are asked for.
+pub(crate) struct Levels {
+    pub(crate) revision: u64,
+    pub(crate) connections: usize,
+    pub(crate) unread_bytes: usize,
+    pub(crate) body_bytes: usize,
+}
+
 impl Metrics {
     /// Begins to measure.
     pub fn start(&self, rows: &trierarch_api::Registry, info: &RequestInfo) -> Timer<'_> {
@@ -95,17 +101,15 @@ impl Metrics {
         Timer { metrics: self, labels: labels(rows, info), since: clock::monotonic() }
     }
 
-    /// `/metrics`
-    pub fn answer(&self, server: &ApiServer) -> Answer {
-        self.revision.set(i64::try_from(server.store.view().revision()).unwrap_or(i64::MAX));
-        self.connections.set(i64::try_from(server.connections.count()).unwrap_or(i64::MAX));
-        self.unread.set(i64::try_from(server.unread.bytes()).unwrap_or(i64::MAX));
-        self.bodies.set(i64::try_from(server.bodies.held_bytes()).unwrap_or(i64::MAX));
+    /// All metrics in the OpenMetrics text format.
+    pub(crate) fn encode(&self, levels: &Levels) -> Result<String, std::fmt::Error> {
+        self.revision.set(i64::try_from(levels.revision).unwrap_or(i64::MAX));
+        self.connections.set(i64::try_from(levels.connections).unwrap_or(i64::MAX));
+        self.unread.set(i64::try_from(levels.unread_bytes).unwrap_or(i64::MAX));
+        self.bodies.set(i64::try_from(levels.body_bytes).unwrap_or(i64::MAX));
         let mut text = String::new();
-        match prometheus_client::encoding::text::encode(&mut text, &self.registry) {
-            Ok(()) => Answer::full(200, "application/openmetrics-text; version=1.0.0; charset=utf-8", text),
-            Err(error) => Answer::text(500, error.to_string()),
-        }
+        prometheus_client::encoding::text::encode(&mut text, &self.registry)?;
+        Ok(text)
     }
 }
 

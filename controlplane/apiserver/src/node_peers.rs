@@ -10,7 +10,7 @@ use futures::StreamExt as _;
 use serde_json::{Value, json};
 use trierarch_api::{ApiError, Kind, Snapshot as _};
 
-use crate::dispatch::{Admitted, Answer, Body};
+use crate::call::{Admitted, Answer, Body};
 use crate::identity::User;
 use crate::request::RequestInfo;
 use crate::watch;

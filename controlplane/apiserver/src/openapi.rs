@@ -1,60 +1,20 @@
-//! OpenAPI documents, made once from the rows and kept.
-
-use std::collections::HashMap;
-use std::sync::Arc;
+//! OpenAPI documents, made from the rows.
 
 use bytes::Bytes;
-use parking_lot::Mutex;
-use serde_json::{Map, Value, json};
-use sha2::{Digest as _, Sha256};
+use serde_json::{Map, json};
 use trierarch_api::{ApiError, openapi};
 
 use crate::apiserver::ApiServer;
 use crate::authenticate::Headers as _;
-use crate::dispatch::{Admitted, Answer};
+use crate::call::{Admitted, Answer};
 use crate::negotiate;
-use crate::pipeline::encode;
+pub use crate::openapi_cache::Documents;
+use crate::openapi_cache::{Document, JSON};
 
-/// A document and its hash.
-#[derive(Clone)]
-struct Document {
-    bytes: Bytes,
-    hash: String,
-    media: &'static str,
-}
-
-const JSON: &str = "application/json";
 /// What kubectl before 1.28 asks for.
 const GNOSTIC: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
 /// An older name of it, which is no valid media type.
 const GNOSTIC_OLD: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
-
-/// Documents by path; forgotten when the rows change.
-#[derive(Default)]
-pub struct Documents {
-    made: Mutex<(usize, HashMap<String, Arc<Document>>)>,
-}
-
-impl Documents {
-    fn get(&self, rows: usize, path: &str, make: impl FnOnce() -> Option<Value>) -> Option<Arc<Document>> {
-        self.get_bytes(rows, path, JSON, || make().map(|value| encode::to_bytes(&value)))
-    }
-
-    fn get_bytes(&self, rows: usize, path: &str, media: &'static str, make: impl FnOnce() -> Option<Bytes>) -> Option<Arc<Document>> {
-        let mut made = self.made.lock();
-        if made.0 != rows {
-            *made = (rows, HashMap::new());
-        }
-        if let Some(found) = made.1.get(path) {
-            return Some(Arc::clone(found));
-        }
-        let bytes = make()?;
-        let hash = hex::encode_upper(Sha256::digest(&bytes));
-        let document = Arc::new(Document { bytes, hash, media });
-        made.1.insert(path.to_owned(), Arc::clone(&document));
-        Some(document)
-    }
-}
 
 fn answer(admitted: &Admitted<'_>, document: &Document) -> Answer {
     let tag = format!("\"{}\"", document.hash);

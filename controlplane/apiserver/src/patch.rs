@@ -8,7 +8,7 @@ use trierarch_api::merge::{json, strategic};
 use trierarch_api::{ApiError, FieldValidation, Kind, Path, Problems, Reason, Subresource, schema};
 
 use crate::authenticate::Headers as _;
-use crate::dispatch::{Admitted, Answer};
+use crate::call::{Admitted, Answer};
 use crate::negotiate;
 use crate::pipeline::{Ctx, decode, encode, invalid_options, metadata};
 use crate::write::{Source, Target, object_namespace, update};

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use trierarch_api::{ApiError, Kind, Object, Snapshot as _};
 
-use crate::apiserver::{StoreSnapshot, store_error};
-use crate::dispatch::{Admitted, Answer};
+use crate::call::{Admitted, Answer};
 use crate::pipeline::encode;
 use crate::table::Include;
+use crate::view::{StoreSnapshot, store_error};
 use crate::write::object_namespace;
 
 /// Answers with the object.

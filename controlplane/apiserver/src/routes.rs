@@ -11,8 +11,8 @@ use trierarch_api::ApiError;
 
 use crate::apiserver::ApiServer;
 use crate::authenticate::{self, Headers, Peer, TokenUser};
+use crate::call::{Answer, Call};
 use crate::connection::crowd::Place;
-use crate::dispatch::{Answer, Call};
 use crate::identity::{UNAUTHENTICATED, User};
 use crate::incoming::Slot;
 use crate::proxy::upgrade;

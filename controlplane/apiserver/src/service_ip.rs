@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 use trierarch_api::{ApiError, Kind, Path, Problems};
 use trierarch_raft::{Guard, Op, View};
 
-use crate::apiserver::StoreSnapshot;
-use crate::config::Settings;
 use crate::pipeline::commit::Companions;
 use crate::pipeline::metadata;
+use crate::settings::Settings;
+use crate::view::StoreSnapshot;
 
 /// Random tries before the range is walked.
 const RANDOM_TRIES: usize = 32;

@@ -14,14 +14,15 @@ use serde_json::{Value, json};
 use trierarch_api::{ApiError, Kind, Object, ObjectKey, Path, Problems, Reason, Snapshot as _, protobuf};
 use trierarch_raft::{Event, EventKind, WatchError, Watcher};
 
-use crate::apiserver::{ApiServer, StoreSnapshot, object_of};
+use crate::apiserver::ApiServer;
+use crate::call::{Admitted, Answer, Body};
 use crate::clock::{self, Deadline};
-use crate::dispatch::{Admitted, Answer, Body};
 use crate::list::Selection;
 use crate::negotiate::{Encoding, Form};
 use crate::pipeline::encode;
 use crate::read;
 use crate::table::{self, Include};
+use crate::view::{StoreSnapshot, object_of};
 
 /// The media type of a watch whose events are protobuf.
 const PROTOBUF_STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";

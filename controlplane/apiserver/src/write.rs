@@ -1,17 +1,18 @@
-//! Create and update: what happens to an object between its bytes and the store.
+//! Create and update: which object is meant, and another attempt when a race is lost. The steps are in [`crate::pipeline`].
 
 use std::sync::Arc;
 
 use serde_json::Value;
 use trierarch_api::{ApiError, Kind, Object, Path, Problems, Reason, Snapshot as _, Subresource, Verb};
-use trierarch_raft::Guard;
 
-use crate::apiserver::{ApiServer, StoreSnapshot};
-use crate::dispatch::{Admitted, Answer};
-use crate::pipeline::commit::{self, Companions, Expect, Outcome};
-use crate::pipeline::{Ctx, admit, decode, encode, metadata, quota};
+use crate::apiserver::ApiServer;
+use crate::call::{Admitted, Answer};
+use crate::pipeline::attempt::Attempt;
+use crate::pipeline::commit::Outcome;
+use crate::pipeline::convert::convert;
+use crate::pipeline::{Ctx, admit, decode, encode, metadata};
 use crate::request::RequestInfo;
-use crate::service_ip;
+use crate::view::StoreSnapshot;
 
 /// How often a generated name may collide, or a creation lose a race for what it needs, before the client hears of it.
 const TRIES: usize = 8;
@@ -91,7 +92,7 @@ async fn create_new(
     if !metadata::text(&value, "resourceVersion").is_empty() {
         return Err(ApiError::unknown("resourceVersion should not be set on objects to be created"));
     }
-    decode::convert(requested, kind, &mut value);
+    convert(requested, kind, &mut value);
     let generates = metadata::text(&value, "name").is_empty() && !metadata::text(&value, "generateName").is_empty();
     let uid = uuid::Uuid::new_v4().to_string();
     let mut last = None;
@@ -104,27 +105,9 @@ async fn create_new(
             metadata::of(&mut object).insert("name".to_owned(), name.into());
         }
         let name = metadata::text(&object, "name").to_owned();
-        metadata::create(kind, &mut object, &uid, ctx.now);
-        (kind.rules.default)(&mut object);
-        if !applied {
-            decode::record_manager(ctx, requested, kind, None, &mut object, None);
-        }
+        let attempt = Attempt { server, ctx, snapshot: &snapshot, kind, seen_as: requested, applied };
         admit::namespace_lives(&snapshot, kind, &value)?;
-        Box::pin(admit::mutate_create(server, &snapshot, ctx, kind, &mut object)).await?;
-        (kind.rules.default)(&mut object);
-        (kind.rules.prepare_create)(&mut object, &ctx.facts());
-        let mut companions = service_ip::on_create(&snapshot, &server.settings, kind, &mut object)?;
-        decode::finish(kind, &mut object);
-        check(kind, requested, &object, None, None)?;
-        for warning in (kind.rules.warnings)(&object) {
-            ctx.warn(warning);
-        }
-        admit::validate_create(server, &snapshot, ctx, kind, &object)?;
-        quota::on_create(&snapshot, ctx, kind, &object, &mut companions)?;
-        if let Some(key) = admit::namespace_key(kind, &object) {
-            companions.guards.insert(0, Guard::Present { key });
-        }
-        match Box::pin(commit::put_within_limit(server, ctx, kind, &mut object, Expect::Absent, companions, applied)).await? {
+        match Box::pin(attempt.create(object, &uid)).await? {
             Outcome::Done(stored) => {
                 // a dry run commits nothing, so it must look itself
                 if ctx.dry_run && snapshot.get(&kind.storage(), &stored.namespace, &stored.name).is_some() {
@@ -203,7 +186,7 @@ pub async fn update(server: &ApiServer, ctx: &Ctx, target: &Target<'_>, source: 
             Source::From(change) => (change(Some(&seen))?, false),
             Source::Applied(change) => (change(Some(&seen))?, true),
         };
-        decode::convert(target.kind, kind, &mut new);
+        convert(target.kind, kind, &mut new);
         metadata::settle_namespace(kind, &mut new, target.namespace)?;
         if metadata::text(&new, "name") != old.name {
             return Err(ApiError::bad_request(format!(
@@ -234,7 +217,8 @@ pub async fn update(server: &ApiServer, ctx: &Ctx, target: &Target<'_>, source: 
         }
         // whether losing the race is the client's affair
         let stated = matches!(source, Source::Whole(_)) && expected.is_some();
-        match Box::pin(replace(server, ctx, kind, target, &snapshot, &old, new, applied)).await? {
+        let attempt = Attempt { server, ctx, snapshot: &snapshot, kind, seen_as: target.kind, applied };
+        match Box::pin(attempt.replace(&old, new, target.sub)).await? {
             Outcome::Done(object) => return Ok(Updated { object, created: false }),
             Outcome::Lost if stated => return Err(ApiError::modified(&target.kind.group_resource(), &old.name)),
             Outcome::Lost | Outcome::CompanionLost(_) => {}
@@ -244,48 +228,6 @@ pub async fn update(server: &ApiServer, ctx: &Ctx, target: &Target<'_>, source: 
             return Err(ApiError::modified(&target.kind.group_resource(), target.name));
         }
     }
-}
-
-#[expect(clippy::too_many_arguments, reason = "one step of update, cut out of its loop")]
-async fn replace(
-    server: &ApiServer,
-    ctx: &Ctx,
-    kind: &Arc<Kind>,
-    target: &Target<'_>,
-    snapshot: &StoreSnapshot,
-    old: &Arc<Object>,
-    mut new: Value,
-    applied: bool,
-) -> Result<Outcome, ApiError> {
-    let old_value = old.value();
-    (kind.rules.default)(&mut new);
-    if !applied {
-        decode::record_manager(ctx, target.kind, kind, Some(&old_value), &mut new, target.sub);
-    }
-    metadata::update(&mut new, &old_value);
-    crate::subresource::prepare(kind, target.sub, &mut new, &old_value, &ctx.facts())?;
-    admit::mutate_update(snapshot, ctx, kind, target.sub, &mut new, &old_value)?;
-    let mut companions = match target.sub {
-        None => service_ip::on_update(snapshot, &server.settings, kind, &mut new, &old_value)?,
-        Some(_) => Companions::default(),
-    };
-    decode::finish(kind, &mut new);
-    check(kind, target.kind, &new, Some(&old_value), target.sub)?;
-    for warning in (kind.rules.warnings)(&new) {
-        ctx.warn(warning);
-    }
-    admit::validate_update(server, snapshot, ctx, kind, target.sub, &new, &old_value)?;
-    quota::on_update(snapshot, ctx, kind, target.sub, &new, &old_value, &mut companions)?;
-    if same_but_times(&new, &old_value) {
-        return Ok(Outcome::Done(Arc::clone(old)));
-    }
-    if crate::delete::nothing_holds(kind, &new) {
-        // the last finalizer went: this update is the end of the object
-        let mut released = service_ip::on_delete(kind, &old_value);
-        released.guards.extend(companions.guards);
-        return commit::remove(server, ctx, old, &new, released).await;
-    }
-    commit::put_within_limit(server, ctx, kind, &mut new, Expect::At(old.resource_version), companions, applied).await
 }
 
 async fn missing(server: &ApiServer, ctx: &Ctx, target: &Target<'_>, source: Source<'_>) -> Result<Updated, ApiError> {
@@ -329,95 +271,5 @@ fn creation(target: &Target<'_>) -> RequestInfo {
         resource: target.kind.plural.to_string(),
         name: target.name.to_owned(),
         ..RequestInfo::default()
-    }
-}
-
-/// Every problem of a new state, as the rules of the row see it through which it was written.
-fn check(kind: &Kind, seen_as: &Kind, object: &Value, old: Option<&Value>, sub: Option<Subresource>) -> Result<(), ApiError> {
-    let mut problems = Problems::default();
-    if encode::converts(seen_as, kind) {
-        let seen = |value: &Value| {
-            let mut value = value.clone();
-            decode::convert(kind, seen_as, &mut value);
-            value
-        };
-        let (new, old) = (seen(object), old.map(seen));
-        (seen_as.rules.validate)(&new, &mut problems);
-        match &old {
-            Some(old) => (seen_as.rules.validate_update)(&new, old, &mut problems),
-            None => (seen_as.rules.validate_create)(&new, &mut problems),
-        }
-        return if problems.is_empty() { Ok(()) } else { Err(ApiError::invalid(kind, metadata::text(object, "name"), &problems)) };
-    }
-    match (old, sub) {
-        (Some(old), Some(Subresource::Status)) => {
-            decode::validate_metadata(kind, object, Some(old), &mut problems);
-            (kind.rules.validate_status)(object, old, &mut problems);
-        }
-        (Some(old), _) => {
-            decode::validate(kind, object, Some(old), &mut problems);
-            (kind.rules.validate)(object, &mut problems);
-            // these change what an ordinary update may not
-            if !matches!(sub, Some(Subresource::Binding | Subresource::EphemeralContainers | Subresource::Resize)) {
-                (kind.rules.validate_update)(object, old, &mut problems);
-            }
-            crate::subresource::allow(kind, sub, object, old, &mut problems);
-        }
-        (None, _) => {
-            decode::validate(kind, object, None, &mut problems);
-            (kind.rules.validate)(object, &mut problems);
-            (kind.rules.validate_create)(object, &mut problems);
-        }
-    }
-    if problems.is_empty() { Ok(()) } else { Err(ApiError::invalid(kind, metadata::text(object, "name"), &problems)) }
-}
-
-/// Whether an update changes nothing: times of `managedFields` and the version do not count.
-fn same_but_times(new: &Value, old: &Value) -> bool {
-    same_but(new, old, &[], |key, new, old| match key {
-        "metadata" => same_but(new, old, &["resourceVersion"], same_metadata),
-        _ => new == old,
-    })
-}
-
-fn same_metadata(key: &str, new: &Value, old: &Value) -> bool {
-    if key != "managedFields" {
-        return new == old;
-    }
-    let (Some(new), Some(old)) = (new.as_array(), old.as_array()) else { return false };
-    new.len() == old.len() && new.iter().zip(old).all(|(new, old)| same_but(new, old, &["time"], |_, new, old| new == old))
-}
-
-/// Whether two objects have the same members, apart from some, and `same` says so of each.
-fn same_but(new: &Value, old: &Value, ignored: &[&str], same: impl Fn(&str, &Value, &Value) -> bool) -> bool {
-    let (Some(new), Some(old)) = (new.as_object(), old.as_object()) else { return new == old };
-    let counted = |key: &String| !ignored.contains(&key.as_str());
-    new.keys().filter(|key| counted(key)).count() == old.keys().filter(|key| counted(key)).count()
-        && new.iter().filter(|(key, _)| counted(key)).all(|(key, new)| old.get(key).is_some_and(|old| same(key, new, old)))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use serde_json::json;
-
-    #[test]
-    fn times_and_versions_do_not_count_as_changes() {
-        let object = |version: &str, time: &str, value: &str, manager: &str| {
-            json!({"kind": "X", "metadata": {"name": "a", "resourceVersion": version, "managedFields": [{"manager": manager, "time": time}]},
-                "data": value})
-        };
-        let old = object("1", "then", "v", "m");
-        for (new, same) in [
-            (object("2", "now", "v", "m"), true),
-            (object("1", "then", "w", "m"), false),
-            (object("1", "then", "v", "n"), false),
-            (json!({"kind": "X", "metadata": {"name": "a", "managedFields": [{"manager": "m"}]}, "data": "v"}), true),
-            (json!({"kind": "X", "metadata": {"name": "a"}, "data": "v"}), false),
-            (json!({"kind": "X", "metadata": {"name": "b", "managedFields": [{"manager": "m"}]}, "data": "v"}), false),
-        ] {
-            assert_eq!(same_but_times(&new, &old), same, "{new}");
-            assert_eq!(same_but_times(&old, &new), same, "{new}");
-        }
     }
 }

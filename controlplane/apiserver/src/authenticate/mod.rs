@@ -2,6 +2,7 @@
 
 pub mod agent;
 pub mod bootstrap;
+mod es256;
 pub mod token;
 pub mod x509;
 
@@ -9,21 +10,9 @@ use trierarch_api::{ApiError, Reason};
 
 use crate::apiserver::ApiServer;
 use crate::authorize;
+pub use crate::identity::Peer;
 use crate::identity::{ANONYMOUS, AUTHENTICATED, UNAUTHENTICATED, User};
 use crate::request::{RequestInfo, percent};
-
-/// What a connection's TLS handshake proved; computed once per connection.
-#[derive(Clone, Debug, Default)]
-pub struct Peer {
-    /// The user of a client certificate.
-    pub user: Option<User>,
-    /// The common name of a front proxy's certificate.
-    pub front_proxy: Option<String>,
-    /// A certificate was shown that no authority vouches for, or not any more.
-    pub refused: bool,
-    /// The client's address.
-    pub address: Option<std::net::SocketAddr>,
-}
 
 /// The headers of a request, by lower-case name, in order.
 pub trait Headers {

@@ -9,8 +9,8 @@ use sha2::{Digest as _, Sha256};
 use trierarch_api::{GroupResource, Snapshot};
 use x509_parser::prelude::FromDer as _;
 
-use crate::config::ServiceAccountKeys;
 use crate::identity::User;
+use crate::settings::ServiceAccountKeys;
 
 const ACCOUNTS: GroupResource = GroupResource::new("", "serviceaccounts");
 
@@ -128,7 +128,7 @@ impl TokenKeys {
     /// [`KeyError`]
     pub fn new(keys: &ServiceAccountKeys) -> Result<Self, KeyError> {
         // another user of the library in this process may have chosen already, and either choice is fine
-        let _ = jsonwebtoken::crypto::rust_crypto::DEFAULT_PROVIDER.install_default();
+        let _ = super::es256::PROVIDER.install_default();
         let signing = EncodingKey::from_ec_pem(keys.signing_key_pem.as_bytes()).map_err(KeyError::Signing)?;
         let public = keys.verification_keys_pem.iter().map(|pem| public_key(pem)).collect::<Result<Vec<_>, _>>()?;
         let signing_id = public.first().ok_or(KeyError::Missing)?.id.clone();

@@ -12,8 +12,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use trierarch_api::Subject;
 use trierarch_api::subject::SubjectError;
 
-use crate::authenticate::Peer;
-use crate::identity::User;
+use crate::identity::{Peer, User};
 
 /// The authorities that vouch for clients.
 pub struct Authorities {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use trierarch_api::{ApiError, FieldSelector, Kind, Path, Problems};
 
 use crate::authorize::{Decision, rbac};
-use crate::dispatch::{Admitted, Answer};
+use crate::call::{Admitted, Answer};
 use crate::identity::User;
 use crate::pipeline::decode;
 use crate::request::RequestInfo;

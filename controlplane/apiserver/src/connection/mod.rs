@@ -40,8 +40,9 @@ use self::extra::ExtraRoutes;
 use self::outgoing::{Outgoing, Way};
 use crate::apiserver::ApiServer;
 use crate::authenticate::Peer;
+use crate::call::{self, Answer};
 use crate::config;
-use crate::dispatch::{self, Answer};
+use crate::dispatch;
 use crate::incoming::{self, Slot};
 use crate::{clock, routes, watch};
 
@@ -260,14 +261,14 @@ impl Connection {
         discard(body);
         let Answer { code, headers, body } = answer;
         let body = match (body, switch) {
-            (dispatch::Body::Switched(goes_on), Some(switch)) => {
+            (call::Body::Switched(goes_on), Some(switch)) => {
                 self.switched.replace(Some(Box::pin(async move {
                     match switch.await {
                         Ok(io) => goes_on(io).await,
                         Err(error) => tracing::debug!(%error, "Could not change the protocol of a connection"),
                     }
                 })));
-                dispatch::Body::Full(Bytes::new())
+                call::Body::Full(Bytes::new())
             }
             (body, _) => body,
         };

@@ -15,7 +15,7 @@ use hyper::{Method, Response, StatusCode};
 use super::outgoing::{Outgoing, Way};
 use super::unread::Sort;
 use crate::apiserver::ApiServer;
-use crate::dispatch::{Answer, Body, Made};
+use crate::call::{Answer, Body, Made};
 
 /// Smaller answers are not worth compressing.
 const GZIP_BYTES_MIN: usize = 128 * 1024;

@@ -6,9 +6,10 @@ use serde_json::{Value, json};
 use trierarch_api::status::Cause;
 use trierarch_api::{ApiError, GroupResource, Kind, Object, ObjectKey, SigningRequest, Snapshot, Subresource};
 
-use crate::apiserver::{ApiServer, StoreSnapshot};
+use crate::apiserver::ApiServer;
 use crate::identity::MASTERS;
 use crate::pipeline::{Ctx, metadata, node_restriction, pod_admission, role_escalation};
+use crate::view::StoreSnapshot;
 
 const NAMESPACES: GroupResource = GroupResource::new("", "namespaces");
 const REQUESTS: GroupResource = GroupResource::new("certificates.k8s.io", "certificatesigningrequests");

@@ -7,9 +7,10 @@ use serde_json::Value;
 use trierarch_api::{ApiError, IndexTerm, Kind, Object, ObjectKey, Reason, object};
 use trierarch_raft::{Cause, Committed, Durability, Guard, Op, Txn, TxnId};
 
-use crate::apiserver::{ApiServer, object_of, store_error};
-use crate::pipeline::decode::BODY_BYTES_MAX;
+use crate::apiserver::ApiServer;
+use crate::incoming::BODY_BYTES_MAX;
 use crate::pipeline::{Ctx, metadata};
+use crate::view::{object_of, store_error};
 
 /// What travels in the object's transaction beside it: allocations and their releases.
 #[derive(Clone, Debug, Default)]

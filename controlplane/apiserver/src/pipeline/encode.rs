@@ -4,41 +4,19 @@ use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use serde_json::{Value, json};
-use trierarch_api::{Kind, Object, protobuf};
+use trierarch_api::{Kind, Object};
 
-use crate::dispatch::Answer;
+use crate::call::Answer;
 use crate::negotiate::{Chosen, Encoding, Form};
 use crate::pipeline::Ctx;
+use crate::pipeline::convert::convert;
+pub use crate::pipeline::convert::converts;
 use crate::table;
-
-/// Compact JSON.
-pub fn to_bytes(value: &Value) -> Bytes {
-    Bytes::from(serde_json::to_vec(value).unwrap_or_default())
-}
-
-/// A document in the chosen encoding.
-pub fn write(value: &Value, chosen: Chosen) -> Bytes {
-    match chosen.encoding {
-        Encoding::Yaml => Bytes::from(serde_yaml::to_string(value).unwrap_or_default()),
-        Encoding::Json if chosen.pretty => {
-            let mut out = serde_json::to_vec_pretty(value).unwrap_or_default();
-            out.push(b'\n');
-            Bytes::from(out)
-        }
-        Encoding::Json => to_bytes(value),
-        // chosen only for kinds that have this form
-        Encoding::Protobuf => Bytes::from(protobuf::to_bytes(value).unwrap_or_default()),
-    }
-}
+pub use crate::wire::{to_bytes, write};
 
 /// The object as JSON, seen through a row; shared with other readers where nothing must be rewritten.
 pub fn shared_value(object: &Object, requested: &Kind) -> Arc<Value> {
     if object.resource_version == 0 || converts(requested, &object.kind) { Arc::new(value_of(object, requested)) } else { object.value() }
-}
-
-/// Whether a stored object must be rewritten to be read through a row (the second Event group).
-pub fn converts(requested: &Kind, stored: &Kind) -> bool {
-    requested.group != stored.group || requested.version != stored.version
 }
 
 /// The object as JSON, seen through a row.
@@ -51,7 +29,7 @@ pub fn value_of(object: &Object, requested: &Kind) -> Value {
         metadata.remove("resourceVersion");
     }
     if converts(requested, &object.kind) {
-        crate::pipeline::decode::convert(&object.kind, requested, &mut value);
+        convert(&object.kind, requested, &mut value);
     }
     value
 }

@@ -3,7 +3,11 @@
 use jiff::Timestamp;
 use rand::RngExt as _;
 use serde_json::{Map, Value};
-use trierarch_api::{ApiError, Kind, Object, Problems};
+use trierarch_api::merge::apply::Writer;
+use trierarch_api::{ApiError, Kind, Object, Problems, Subresource, managed_fields};
+
+use crate::pipeline::Ctx;
+use crate::pipeline::convert::{converted, converts};
 
 /// The alphabet of generated names: no vowels, no look-alikes.
 const ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
@@ -172,6 +176,39 @@ pub fn check_uid(kind: &Kind, object: &Value, old: &Object) -> Result<(), ApiErr
     let mut problems = Problems::default();
     problems.invalid(&trierarch_api::Path::new("metadata").child("uid"), uid, "field is immutable");
     Err(ApiError::invalid(kind, &old.name, &problems))
+}
+
+/// Records who set which field. `seen_as` is the row through which the client sees the object, `kind` the one under which it is stored.
+pub fn record_manager(ctx: &Ctx, seen_as: &Kind, kind: &Kind, old: Option<&Value>, new: &mut Value, sub: Option<Subresource>) {
+    // a binding is the server's own change
+    if (ctx.local && ctx.field_manager.is_empty()) || sub == Some(Subresource::Binding) {
+        return;
+    }
+    let writer = Writer { manager: &ctx.field_manager, subresource: sub.map_or("", Subresource::as_str), now: ctx.now };
+    if !converts(seen_as, kind) {
+        managed_fields::track_update(kind, old, new, &writer);
+        return;
+    }
+    let seen = |value: &Value| converted(kind, seen_as, value);
+    let mut seen_new = seen(new);
+    managed_fields::track_update(seen_as, old.map(seen).as_ref(), &mut seen_new, &writer);
+    match of(&mut seen_new).remove("managedFields") {
+        Some(list) => of(new).insert("managedFields".to_owned(), list),
+        None => of(new).remove("managedFields"),
+    };
+}
+
+/// Whether an object that is being deleted has nothing left that keeps it.
+pub(crate) fn nothing_holds(kind: &Kind, value: &Value) -> bool {
+    let metadata = &value["metadata"];
+    let held = |finalizers: &Value| finalizers.as_array().is_some_and(|list| !list.is_empty());
+    if metadata["deletionTimestamp"].is_null() || held(&metadata["finalizers"]) {
+        return false;
+    }
+    if kind.group.is_empty() && kind.plural == "namespaces" {
+        return !held(&value["spec"]["finalizers"]);
+    }
+    metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
 }
 
 #[cfg(test)]

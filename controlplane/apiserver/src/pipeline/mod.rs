@@ -1,14 +1,20 @@
-//! The way of a write: decode, default, mutate, prepare, validate, admit, commit, encode. Each step is a function that can be read alone.
+//! The way of a write, a file for each step: [`decode`], [`convert`], [`metadata`], [`validate`], [`admit`], [`commit`], [`encode`].
+//!
+//! `attempt.rs` calls the steps between decoding and encoding in their order. The other files are what admission consists of.
 
 pub mod admit;
+pub(crate) mod attempt;
 pub mod commit;
+pub mod convert;
 pub mod decode;
 pub mod encode;
 pub mod metadata;
 pub mod node_restriction;
 pub mod pod_admission;
 pub mod quota;
+pub(crate) mod quota_lines;
 pub mod role_escalation;
+pub mod validate;
 mod warnings;
 
 use jiff::Timestamp;

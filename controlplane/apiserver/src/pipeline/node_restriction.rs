@@ -4,10 +4,10 @@ use base64::Engine as _;
 use serde_json::Value;
 use trierarch_api::{ApiError, GroupResource, Kind, Object, SigningRequest, Snapshot, Subresource};
 
-use crate::apiserver::StoreSnapshot;
 use crate::authorize::references::references;
 use crate::pipeline::pod_admission::{MIRROR, is_mirror};
 use crate::pipeline::{Ctx, metadata};
+use crate::view::StoreSnapshot;
 
 const ACCOUNTS: GroupResource = GroupResource::new("", "serviceaccounts");
 const NODES: GroupResource = GroupResource::new("", "nodes");

@@ -5,9 +5,10 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use trierarch_api::{ApiError, GroupResource, Kind, Object, Path, Problems, Snapshot as _};
 
-use crate::apiserver::{ApiServer, StoreSnapshot};
+use crate::apiserver::ApiServer;
 use crate::authorize::references::references;
 use crate::pipeline::{Ctx, metadata};
+use crate::view::StoreSnapshot;
 
 const ACCOUNTS: GroupResource = GroupResource::new("", "serviceaccounts");
 const PODS: GroupResource = GroupResource::new("", "pods");

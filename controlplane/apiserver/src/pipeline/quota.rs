@@ -1,36 +1,15 @@
 //! Quotas: an object and the counts it raises are stored in one transaction, so that no two writers can take the same room.
 
-use std::collections::HashMap;
-use std::sync::Arc;
-
-use parking_lot::Mutex;
 use serde_json::Value;
-use tokio::sync::OwnedMutexGuard;
 use trierarch_api::{ApiError, GroupResource, IndexTerm, Kind, Snapshot, Subresource, object, quota};
 use trierarch_raft::{Guard, Op};
 
-use crate::apiserver::StoreSnapshot;
 use crate::pipeline::commit::Companions;
+pub use crate::pipeline::quota_lines::Lines;
 use crate::pipeline::{Ctx, metadata};
+use crate::view::StoreSnapshot;
 
 const QUOTAS: GroupResource = GroupResource::new("", "resourcequotas");
-
-/// Writers of a namespace that lost a race for its quotas and now stand in line.
-#[derive(Default)]
-pub struct Lines(Mutex<HashMap<String, Arc<tokio::sync::Mutex<()>>>>);
-
-impl Lines {
-    /// The caller's turn in a namespace; it ends when this is dropped.
-    pub async fn turn(&self, namespace: &str) -> OwnedMutexGuard<()> {
-        let line = {
-            let mut lines = self.0.lock();
-            // nobody stands in a line that only this map knows
-            lines.retain(|_, line| Arc::strong_count(line) > 1);
-            Arc::clone(lines.entry(namespace.to_owned()).or_default())
-        };
-        line.lock_owned().await
-    }
-}
 
 /// Charges a new object.
 ///

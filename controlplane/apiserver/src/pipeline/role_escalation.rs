@@ -3,11 +3,12 @@
 use serde_json::Value;
 use trierarch_api::{ApiError, Kind};
 
-use crate::apiserver::{ApiServer, StoreSnapshot};
+use crate::apiserver::ApiServer;
 use crate::authorize::rbac::{self, PolicyRule, RoleRef};
 use crate::identity::MASTERS;
 use crate::pipeline::{Ctx, metadata};
 use crate::request::RequestInfo;
+use crate::view::StoreSnapshot;
 
 /// Rules that a refusal lists: lists in a role multiply.
 const LISTED_MAX: usize = 200;

@@ -15,10 +15,11 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use trierarch_api::{ApiError, GroupResource, Kind, Object, Path, Problems, Reason, Snapshot as _};
 
-use crate::apiserver::{ApiServer, StoreSnapshot};
+use crate::apiserver::ApiServer;
 use crate::authenticate;
-use crate::dispatch::{Admitted, Answer, Body};
+use crate::call::{Admitted, Answer, Body};
 use crate::request::percent;
+use crate::view::StoreSnapshot;
 
 const PODS: GroupResource = GroupResource::new("", "pods");
 const NODES: GroupResource = GroupResource::new("", "nodes");

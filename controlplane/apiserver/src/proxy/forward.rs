@@ -7,13 +7,14 @@ use rand::RngExt as _;
 use serde_json::Value;
 use trierarch_api::{ApiError, GroupResource, IndexTerm, Reason, Snapshot as _};
 
-use crate::apiserver::{ApiServer, StoreSnapshot};
+use crate::apiserver::ApiServer;
 use crate::authenticate::Headers as _;
-use crate::dispatch::{Admitted, Answer, Body};
+use crate::call::{Admitted, Answer, Body};
 use crate::proxy::agent::{self, AgentStream, Endpoint};
 use crate::proxy::links::{Page, Place};
 use crate::proxy::tunnel::{self, Tunnel};
 use crate::request::RequestInfo;
+use crate::view::StoreSnapshot;
 
 const PODS: GroupResource = GroupResource::new("", "pods");
 const SERVICES: GroupResource = GroupResource::new("", "services");

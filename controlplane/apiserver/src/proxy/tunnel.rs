@@ -5,9 +5,10 @@ use std::time::Duration;
 use tokio::io::AsyncWriteExt as _;
 use trierarch_api::{ApiError, GroupResource, Reason, Snapshot as _};
 
-use crate::apiserver::{ApiServer, StoreSnapshot};
+use crate::apiserver::ApiServer;
 use crate::proxy::agent::{self, AgentStream, Endpoint};
 use crate::proxy::io::{Rewound, read_head};
+use crate::view::StoreSnapshot;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 

@@ -15,7 +15,7 @@ use tokio_tungstenite::tungstenite::{self, Message};
 use trierarch_api::{ApiError, Kind, Reason};
 
 use crate::authenticate::Headers;
-use crate::dispatch::{Admitted, Answer, Body, Call};
+use crate::call::{Admitted, Answer, Body, Call};
 use crate::proxy::agent;
 use crate::proxy::forward::{self, Connection};
 use crate::request::percent;

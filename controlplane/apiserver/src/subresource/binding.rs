@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use trierarch_api::{ApiError, GroupResource, Subresource, decode as schema_decode};
 
 use crate::apiserver::ApiServer;
-use crate::dispatch::{Admitted, Answer};
+use crate::call::{Admitted, Answer};
 use crate::pipeline::{Ctx, decode, metadata};
 use crate::write::{Source, Target, update};
 

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde_json::json;
 use trierarch_api::{ApiError, Kind};
 
+use crate::call::{Admitted, Answer};
 use crate::delete::{DeleteOptions, delete};
-use crate::dispatch::{Admitted, Answer};
 use crate::pipeline::{decode, metadata};
 
 /// `POST` of `pods/NAME/eviction`. Disruption budgets are not among the rows yet, so nothing objects.

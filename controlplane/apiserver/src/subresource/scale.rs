@@ -9,7 +9,7 @@ use trierarch_api::merge::field_set::FieldSet;
 use trierarch_api::merge::json as json_merge;
 use trierarch_api::{ApiError, Kind, Object, Path, Problems, Snapshot as _, schema};
 
-use crate::dispatch::{Admitted, Answer};
+use crate::call::{Admitted, Answer};
 use crate::patch::{self, Type};
 use crate::pipeline::{Ctx, decode, metadata};
 use crate::read;

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use trierarch_api::{ApiError, GroupResource, Kind, Path, Problems, Snapshot as _};
 
 use crate::authenticate::token::{Audiences, Claims, Private, Reference};
-use crate::dispatch::{Admitted, Answer};
+use crate::call::{Admitted, Answer};
 use crate::pipeline::decode;
 use crate::pipeline::node_restriction::{self, TokenAsked};
 use crate::request::RequestInfo;
@@ -150,7 +150,7 @@ fn question() -> Kind {
 }
 
 fn bind(
-    snapshot: &crate::apiserver::StoreSnapshot,
+    snapshot: &crate::view::StoreSnapshot,
     namespace: &str,
     account: &str,
     bound: &Value,

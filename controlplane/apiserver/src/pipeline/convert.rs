@@ -1,0 +1,34 @@
+//! Between the row through which a client sees an object and the form in which it is stored.
+
+use serde_json::Value;
+use trierarch_api::kinds::event;
+use trierarch_api::{Kind, decode};
+
+/// Whether a stored object must be rewritten to be read through a row (the second Event group).
+pub fn converts(requested: &Kind, stored: &Kind) -> bool {
+    requested.group != stored.group || requested.version != stored.version
+}
+
+/// Rewrites an object of one row into another that shares its storage.
+pub fn convert(from: &Kind, to: &Kind, value: &mut Value) {
+    if !converts(from, to) {
+        return;
+    }
+    // the two Event groups are all that share a storage so far
+    event::convert(to, value);
+    if let Some(map) = value.as_object_mut() {
+        map.insert("kind".to_owned(), to.kind.as_ref().into());
+    }
+}
+
+/// A copy of an object as another row shows it.
+pub(crate) fn converted(from: &Kind, to: &Kind, value: &Value) -> Value {
+    let mut value = value.clone();
+    convert(from, to, &mut value);
+    value
+}
+
+/// Brings the object into the form that is stored: known fields only, zero values as the schema says.
+pub fn finish(kind: &Kind, value: &mut Value) {
+    decode::normalise(kind, value);
+}

@@ -1,0 +1,27 @@
+//! A JSON value as the bytes of a media type.
+
+use bytes::Bytes;
+use serde_json::Value;
+use trierarch_api::protobuf;
+
+use crate::negotiate::{Chosen, Encoding};
+
+/// Compact JSON.
+pub fn to_bytes(value: &Value) -> Bytes {
+    Bytes::from(serde_json::to_vec(value).unwrap_or_default())
+}
+
+/// A document in the chosen encoding.
+pub fn write(value: &Value, chosen: Chosen) -> Bytes {
+    match chosen.encoding {
+        Encoding::Yaml => Bytes::from(serde_yaml::to_string(value).unwrap_or_default()),
+        Encoding::Json if chosen.pretty => {
+            let mut out = serde_json::to_vec_pretty(value).unwrap_or_default();
+            out.push(b'\n');
+            Bytes::from(out)
+        }
+        Encoding::Json => to_bytes(value),
+        // chosen only for kinds that have this form
+        Encoding::Protobuf => Bytes::from(protobuf::to_bytes(value).unwrap_or_default()),
+    }
+}
