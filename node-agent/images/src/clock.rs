@@ -2,7 +2,6 @@
 
 use std::time::SystemTime;
 
-/// Now.
 pub(crate) fn now() -> SystemTime {
     #[expect(clippy::disallowed_methods, reason = "this is the crate's clock")]
     SystemTime::now()

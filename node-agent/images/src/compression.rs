@@ -7,10 +7,8 @@ use std::io::{self, BufRead, BufReader, Read, Write};
 pub enum Compression {
     /// A plain archive.
     None,
-    /// gzip.
     #[default]
     Gzip,
-    /// Zstandard.
     Zstd,
 }
 

@@ -19,7 +19,6 @@ pub enum Auth {
     Anonymous,
     /// User name and password.
     Basic {
-        /// User name.
         username: String,
         /// Password or access token.
         password: String,
@@ -40,12 +39,7 @@ pub struct Keychain {
 pub enum CredentialsError {
     /// The file cannot be read.
     #[error("read {path}")]
-    Read {
-        /// Which.
-        path: std::path::PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
+    Read { path: std::path::PathBuf, source: std::io::Error },
     /// No text at all.
     #[error("parse registry credentials")]
     Text(#[from] text::TextError),
@@ -104,7 +98,6 @@ impl Keychain {
         }
     }
 
-    /// Adds one entry.
     pub fn add(&mut self, host: &str, auth: Auth) {
         self.entries.push((pattern(host), auth));
     }

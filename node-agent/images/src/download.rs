@@ -8,14 +8,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use futures::StreamExt;
-use oci_client::errors::OciDistributionError;
 use parking_lot::Mutex;
 use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncWriteExt;
 
 use crate::digest::Digest;
 use crate::error::{IoContext, StoreError, chain, if_there};
-use crate::fetch::Remote;
+use crate::fetch::{self, Remote};
 use crate::lease::Lease;
 use crate::progress::{Event, Progress};
 use crate::remote::{Failure, classify};
@@ -27,7 +26,7 @@ const REPORT_EVERY_BYTES: u64 = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DownloadError {
     #[error(transparent)]
-    Registry(#[from] OciDistributionError),
+    Registry(#[from] fetch::Error),
     #[error("the connection broke after {bytes_done} of {bytes_total} bytes")]
     Broken { bytes_done: u64, bytes_total: u64, source: io::Error },
     #[error("the registry sent content with digest {found}")]

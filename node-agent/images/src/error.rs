@@ -16,15 +16,11 @@ pub enum StoreError {
         action: &'static str,
         /// Of which file.
         path: PathBuf,
-        /// Why.
         source: io::Error,
     },
     /// A blob that an image needs is not there.
     #[error("blob {digest} is missing from the content store")]
-    MissingBlob {
-        /// Which.
-        digest: Digest,
-    },
+    MissingBlob { digest: Digest },
     /// Bytes do not have the digest they should have. A stored blob found so is removed, so that it can be fetched again.
     #[error("content has digest {found}, expected {expected}")]
     Corrupt {
@@ -48,9 +44,7 @@ pub enum StoreError {
     Invalid {
         /// "image manifest", "image index", "image configuration".
         what: &'static str,
-        /// Which blob.
         digest: Digest,
-        /// Why.
         source: serde_json::Error,
     },
     /// The JSON is fine, the content makes no sense.
@@ -58,9 +52,7 @@ pub enum StoreError {
     Unusable {
         /// "image manifest", ...
         what: &'static str,
-        /// Which blob.
         digest: Digest,
-        /// Why.
         problem: String,
     },
     /// An index holds nothing for this machine.
@@ -78,7 +70,6 @@ pub enum StoreError {
     Extract {
         /// The layer's blob or a file's name.
         layer: String,
-        /// Why.
         source: ExtractError,
     },
     /// Not a reference.
@@ -86,17 +77,11 @@ pub enum StoreError {
     Reference {
         /// The text.
         name: String,
-        /// Why.
         source: ReferenceError,
     },
     /// Not a digest.
     #[error("{text:?}")]
-    Digest {
-        /// The text.
-        text: String,
-        /// Why.
-        source: DigestError,
-    },
+    Digest { text: String, source: DigestError },
     /// More than one image starts with these digits.
     #[error("image ID prefix {prefix} is ambiguous: it fits {count} images")]
     AmbiguousId {
@@ -107,10 +92,7 @@ pub enum StoreError {
     },
     /// A container's id or an owner's name cannot be a file name.
     #[error("{text:?} cannot name a pin")]
-    PinName {
-        /// The text.
-        text: String,
-    },
+    PinName { text: String },
 }
 
 /// Why an archive could not become a directory tree.
@@ -156,7 +138,6 @@ pub enum ExtractError {
         action: &'static str,
         /// The entry.
         name: String,
-        /// Why.
         source: io::Error,
     },
 }

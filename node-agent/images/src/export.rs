@@ -35,7 +35,6 @@ pub enum ExportError {
     Store {
         /// The image.
         name: String,
-        /// Why.
         source: StoreError,
     },
     /// The archive cannot be written.

@@ -1,6 +1,5 @@
-//! Reading from a registry. Whoever names an image chooses the registry, so nothing of an answer is believed: what goes into memory has a
-//! limit, and the rest is a stream. (The client library takes whole answers into memory, however long they are: only its errors and its spelling
-//! of names are used.)
+//! Reading from a registry. The user who names an image chooses the registry, so nothing of an answer is believed: what goes into memory has a
+//! limit, and the rest is a stream.
 
 use std::io;
 use std::time::Duration;
@@ -12,7 +11,7 @@ use futures::stream::BoxStream;
 use http::StatusCode;
 use http::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, RANGE, WWW_AUTHENTICATE};
 use http_auth::parser::ChallengeParser;
-use oci_client::errors::{OciDistributionError, OciEnvelope};
+use oci_spec::distribution::Reference;
 use reqwest::{RequestBuilder, Response, Url};
 
 use crate::MANIFEST_BYTES_MAX;
@@ -29,7 +28,50 @@ const REFUSAL_BYTES_MAX: u64 = 64 << 10;
 const MANIFEST_TYPES: &str = "application/vnd.oci.image.index.v1+json, application/vnd.docker.distribution.manifest.list.v2+json, \
                               application/vnd.oci.image.manifest.v1+json, application/vnd.docker.distribution.manifest.v2+json";
 
-pub(crate) type Error = OciDistributionError;
+/// Why a request to a registry failed; [`crate::remote::classify`] says whether to retry.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error(transparent)]
+    Request(#[from] reqwest::Error),
+    /// The content to upload cannot be read, or the upload stalled.
+    #[error(transparent)]
+    Upload(#[from] io::Error),
+    #[error("{realm} refused a token (status code: {status}): {message}")]
+    TokenRefused { realm: String, status: StatusCode, message: String },
+    #[error("{realm} gave no token")]
+    TokenMissing { realm: String },
+    #[error("{url} requires valid credentials (status code: 401 Unauthorized)")]
+    Unauthorized { url: String },
+    /// A 4xx status with the protocol's error body.
+    #[error("{url} refused the request (status code: {status}): {}", messages(.errors))]
+    Refused { url: String, status: StatusCode, errors: Vec<ErrorEntry> },
+    /// Any other failing status, with the beginning of the body.
+    #[error("the request to {url} failed (status code: {status}): {message}")]
+    Status { url: String, status: StatusCode, message: String },
+    #[error("{url} answered {status} instead of {wanted}")]
+    UnexpectedSuccess { url: String, status: StatusCode, wanted: StatusCode },
+    #[error("the manifest has more than {} MiB", MANIFEST_BYTES_MAX >> 20)]
+    ManifestTooLarge,
+    #[error("the registry sent a manifest with digest {found} for {expected}")]
+    ManifestDigest { expected: String, found: Digest },
+    #[error("{url} gave no location for the upload")]
+    LocationMissing { url: String },
+    #[error("{url} gave an invalid location for the upload")]
+    LocationInvalid { url: String, source: Box<dyn std::error::Error + Send + Sync> },
+}
+
+/// One entry of a registry's error body. Spec: distribution-spec, "Error Codes".
+#[derive(Debug, serde::Deserialize)]
+pub(crate) struct ErrorEntry {
+    pub(crate) code: String,
+    #[serde(default)]
+    message: String,
+}
+
+#[derive(serde::Deserialize)]
+struct ErrorBody {
+    errors: Vec<ErrorEntry>,
+}
 
 /// What a repository is reached for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,7 +84,7 @@ pub(crate) enum Purpose {
 pub(crate) struct Remote {
     http: reqwest::Client,
     scheme: &'static str,
-    image: oci_client::Reference,
+    image: Reference,
     auth: Auth,
     purpose: Purpose,
     /// What requests are sent with, once the registry has said what it wants.
@@ -57,7 +99,7 @@ pub(crate) struct BlobBody {
 }
 
 impl Remote {
-    pub(crate) fn new(http: reqwest::Client, https: bool, image: oci_client::Reference, auth: Auth, purpose: Purpose) -> Self {
+    pub(crate) fn new(http: reqwest::Client, https: bool, image: Reference, auth: Auth, purpose: Purpose) -> Self {
         let scheme = if https { "https" } else { "http" };
         let known = match &auth {
             Auth::Bearer(token) => Some(secret(&format!("Bearer {token}"))),
@@ -71,19 +113,17 @@ impl Remote {
         let selector = self.selector(digest);
         let accept = HeaderValue::from_static(MANIFEST_TYPES);
         let answer = self.get(&format!("manifests/{selector}"), &[(ACCEPT, accept)], Some(SMALL_ANSWER_WITHIN)).await?;
-        let bytes = read(answer, MANIFEST_BYTES_MAX)
-            .await?
-            .ok_or_else(|| Error::SpecViolationError(format!("the manifest has more than {} MiB", MANIFEST_BYTES_MAX >> 20)))?;
+        let bytes = read(answer, MANIFEST_BYTES_MAX).await?.ok_or(Error::ManifestTooLarge)?;
         let found = Digest::of(&bytes);
         if selector.contains(':') && selector != found.as_str() {
-            return Err(Error::SpecViolationError(format!("the registry sent a manifest with digest {found} for {selector}")));
+            return Err(Error::ManifestDigest { expected: selector.to_owned(), found });
         }
         Ok(bytes)
     }
 
     /// A blob from this byte on.
     pub(crate) async fn blob(&self, digest: &Digest, start: u64) -> Result<BlobBody, Error> {
-        let range = HeaderValue::try_from(format!("bytes={start}-")).map_err(|error| Error::GenericError(Some(error.to_string())))?;
+        let range = HeaderValue::try_from(format!("bytes={start}-")).expect("letters, digits, = and - are valid in a header");
         // An empty blob has no range.
         let headers: &[_] = if start > 0 { &[(RANGE, range)] } else { &[] };
         let answer = self.get(&format!("blobs/{digest}"), headers, None).await?;
@@ -172,13 +212,14 @@ impl Remote {
             request = request.header(AUTHORIZATION, basic);
         }
         let answer = request.send().await?;
-        if answer.status() != StatusCode::OK {
+        let status = answer.status();
+        if status != StatusCode::OK {
             let reason = read_start(answer, REFUSAL_BYTES_MAX).await;
-            return Err(Error::AuthenticationFailure(String::from_utf8_lossy(&reason).into_owned()));
+            return Err(Error::TokenRefused { realm, status, message: String::from_utf8_lossy(&reason).into_owned() });
         }
         let token = read(answer, TOKEN_BYTES_MAX).await?.as_deref().and_then(token_in);
         let authorization = token.and_then(|token| secret(&format!("Bearer {token}")));
-        authorization.map(Some).ok_or_else(|| Error::RegistryTokenDecodeError(format!("{realm} gave no token")))
+        authorization.map(Some).ok_or(Error::TokenMissing { realm })
     }
 
     fn basic(&self) -> Option<HeaderValue> {
@@ -216,13 +257,19 @@ async fn read_start(mut answer: Response, bytes_max: u64) -> Vec<u8> {
 pub(crate) async fn refusal(answer: Response, url: &str) -> Error {
     let (status, url) = (answer.status(), url.to_owned());
     if status == StatusCode::UNAUTHORIZED {
-        return Error::UnauthorizedError { url };
+        return Error::Unauthorized { url };
     }
     let body = read_start(answer, REFUSAL_BYTES_MAX).await;
-    match serde_json::from_slice::<OciEnvelope>(&body) {
-        Ok(envelope) if status.is_client_error() => Error::RegistryError { envelope, url },
-        _ => Error::ServerError { code: status.as_u16(), url, message: String::from_utf8_lossy(&body).into_owned() },
+    match serde_json::from_slice::<ErrorBody>(&body) {
+        Ok(ErrorBody { errors }) if status.is_client_error() => Error::Refused { url, status, errors },
+        _ => Error::Status { url, status, message: String::from_utf8_lossy(&body).into_owned() },
     }
+}
+
+/// The registry's messages in one line; the code stands in for a missing one.
+fn messages(errors: &[ErrorEntry]) -> String {
+    let texts = errors.iter().map(|entry| if entry.message.is_empty() { entry.code.as_str() } else { entry.message.as_str() });
+    texts.collect::<Vec<_>>().join("; ")
 }
 
 /// Where tokens are to be had, and for which service, if that is what the registry wants.

@@ -1,4 +1,4 @@
-//! Garbage collection: what no name, pin or lease leads to is removed. A master's registry keeps manifests without names, too: whoever has pushed
+//! Garbage collection: what no name, pin or lease leads to is removed. A master's registry keeps manifests without names, too: a client that has pushed
 //! one may ask for it by its digest.
 //!
 //! A file that cannot be read (too many are open, the disk fails) ends it: what that file leads to may be in use.

@@ -65,7 +65,6 @@ pub struct NameRecord {
     pub digest: Digest,
     /// Of the manifest or index.
     pub media_type: String,
-    /// Its size.
     pub size: u64,
 }
 

@@ -20,7 +20,6 @@ use crate::reference::Reference;
 use crate::store::Store;
 use crate::tree::TreePath;
 
-/// How to import.
 #[derive(Clone, Debug, Default)]
 pub struct ImportOptions {
     /// For archives that carry no name, or only a tag.
@@ -63,19 +62,13 @@ pub enum ImportError {
     /// A name in the archive is not valid.
     #[error("the archive holds the name {name:?}")]
     Name {
-        /// The name.
         name: String,
         /// What is wrong with it.
         source: crate::reference::ReferenceError,
     },
     /// JSON in the archive is not valid.
     #[error("read {file} in the archive")]
-    Json {
-        /// Which file.
-        file: String,
-        /// Why.
-        source: serde_json::Error,
-    },
+    Json { file: String, source: serde_json::Error },
     /// The store refused.
     #[error("import")]
     Store(#[from] StoreError),

@@ -125,7 +125,7 @@ impl Store {
         self.write_file(&self.chain_path(chain), &serde_json::to_vec(record).expect("a record has only string keys"))
     }
 
-    /// Held by whoever extracts the chain; others wait and then find it done.
+    /// Held by the caller that extracts the chain; others wait and then find it done.
     pub(crate) fn lock_chain(&self, chain: &Digest) -> Result<File, StoreError> {
         let path = self.path("chains").join(format!("{}.lock", chain.hex()));
         loop {

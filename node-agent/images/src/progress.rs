@@ -22,7 +22,6 @@ pub enum Event {
     },
     /// A blob moved on. `bytes_done == bytes_total` when it is complete.
     Blob {
-        /// Which.
         digest: Digest,
         /// Moved so far.
         bytes_done: u64,
@@ -31,7 +30,6 @@ pub enum Event {
     },
     /// A blob needed no transfer.
     BlobPresent {
-        /// Which.
         digest: Digest,
         /// Its size.
         bytes: u64,
@@ -45,7 +43,6 @@ pub enum Event {
     Retrying {
         /// Starts with 1.
         attempt: u32,
-        /// Why.
         error: String,
     },
     /// Bytes read of an archive that is imported.

@@ -11,7 +11,7 @@ use oci_spec::image::{ImageIndex, ImageManifest};
 use crate::digest::Digest;
 use crate::download::{Download, DownloadError, Unfinished};
 use crate::error::{StoreError, chain};
-use crate::fetch::{Purpose, Remote};
+use crate::fetch::{self, Purpose, Remote};
 use crate::image::{Image, descriptor_digest, is_index, media_type_of};
 use crate::lease::Lease;
 use crate::platform::Platform;
@@ -57,9 +57,7 @@ pub enum PullError {
     Copy {
         /// The full name.
         name: String,
-        /// Which.
         blob: Digest,
-        /// Why.
         reason: String,
     },
     /// The image arrived and cannot be used: for another platform, broken, or the disk is full.
@@ -67,7 +65,6 @@ pub enum PullError {
     Store {
         /// The full name.
         name: String,
-        /// Why.
         source: StoreError,
     },
 }
@@ -144,8 +141,8 @@ impl Pull<'_> {
             self.progress.report(Event::Resolving { source: endpoint.label.clone() });
             let source = match endpoint.connect(self.reference, Purpose::Pull).await {
                 Ok(source) => source,
-                Err(reason) => {
-                    refusal = PullError::Resolve { name: name.clone(), reason };
+                Err(error) => {
+                    refusal = PullError::Resolve { name: name.clone(), reason: chain(&error) };
                     continue;
                 }
             };
@@ -166,7 +163,7 @@ impl Pull<'_> {
     }
 
     /// A manifest's or index's bytes, with this digest or as the reference names it.
-    async fn manifest(&self, source: &Remote, digest: Option<&Digest>) -> Result<Vec<u8>, oci_client::errors::OciDistributionError> {
+    async fn manifest(&self, source: &Remote, digest: Option<&Digest>) -> Result<Vec<u8>, fetch::Error> {
         let mut attempt = 1;
         loop {
             match source.manifest(digest).await {

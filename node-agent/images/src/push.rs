@@ -35,7 +35,6 @@ pub enum PushError {
     Store {
         /// The full name.
         name: String,
-        /// Why.
         source: StoreError,
     },
 }
@@ -67,8 +66,8 @@ pub async fn push(
         let refused = |reason| PushError::Refused { name: destination.to_string(), registry: endpoint.label.clone(), reason };
         let remote = match endpoint.connect(destination, Purpose::Push).await {
             Ok(remote) => remote,
-            Err(reason) => {
-                refusal = Some((endpoint.label.clone(), refused(reason)));
+            Err(error) => {
+                refusal = Some((endpoint.label.clone(), refused(chain(&error))));
                 continue;
             }
         };

@@ -3,10 +3,10 @@
 use std::sync::Once;
 use std::time::Duration;
 
-use oci_client::errors::{OciDistributionError, OciErrorCode};
+use oci_spec::distribution;
 
 use crate::credentials::{Auth, Keychain};
-use crate::fetch::{Purpose, Remote};
+use crate::fetch::{Error, Purpose, Remote};
 use crate::proxies::Proxies;
 use crate::reference::Reference;
 
@@ -49,6 +49,15 @@ pub(crate) struct Endpoint {
     extra_ca_pem: Vec<Vec<u8>>,
     /// For messages.
     pub(crate) label: String,
+}
+
+/// Why there is no HTTP client for an endpoint.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConnectError {
+    #[error(transparent)]
+    BuildClient(reqwest::Error),
+    #[error("no certificates of authorities found on this machine (install ca-certificates)")]
+    LoadAuthorities,
 }
 
 /// What a failed request means for the caller.
@@ -122,7 +131,7 @@ impl Endpoint {
     ///
     /// # Errors
     /// A certificate is unusable, or the system has none at all; the text says which.
-    pub(crate) async fn connect(&self, reference: &Reference, purpose: Purpose) -> Result<Remote, String> {
+    pub(crate) async fn connect(&self, reference: &Reference, purpose: Purpose) -> Result<Remote, ConnectError> {
         install_crypto();
         let (only, extra) = (self.only_ca_pem.clone(), self.extra_ca_pem.clone());
         // the masters are near: no proxy knows the way to them
@@ -144,12 +153,12 @@ impl Endpoint {
         Ok(Remote::new(on_own_thread(build).await?, self.https, self.image(reference), self.auth.clone(), purpose))
     }
 
-    /// The image as the client library names it there.
-    fn image(&self, reference: &Reference) -> oci_client::Reference {
+    /// The image as this endpoint is asked for it.
+    fn image(&self, reference: &Reference) -> distribution::Reference {
         let (host, path) = (reference.host().to_owned(), reference.path().to_owned());
         let mut image = match (reference.digest(), reference.tag()) {
-            (Some(digest), _) => oci_client::Reference::with_digest(host, path, digest.to_string()),
-            (None, tag) => oci_client::Reference::with_tag(host, path, tag.unwrap_or(crate::DEFAULT_TAG).to_owned()),
+            (Some(digest), _) => distribution::Reference::with_digest(host, path, digest.to_string()),
+            (None, tag) => distribution::Reference::with_tag(host, path, tag.unwrap_or(crate::DEFAULT_TAG).to_owned()),
         };
         if let Some(mirror) = &self.mirror {
             image.set_mirror_registry(mirror.clone());
@@ -159,45 +168,37 @@ impl Endpoint {
 }
 
 /// Makes a client where it may block: that reads the system's certificates from disk.
-async fn on_own_thread<T: Send + 'static, E: std::error::Error + Send + 'static>(
-    make: impl FnOnce() -> Result<T, E> + Send + 'static,
-) -> Result<T, String> {
+async fn on_own_thread(make: impl FnOnce() -> reqwest::Result<reqwest::Client> + Send + 'static) -> Result<reqwest::Client, ConnectError> {
     match tokio::task::spawn_blocking(make).await {
-        Ok(made) => made.map_err(|error| crate::error::chain(&error)),
-        // The library panics where there are none at all.
-        Err(_panic) => Err("no certificates of authorities found on this machine (install ca-certificates)".to_owned()),
+        Ok(made) => made.map_err(ConnectError::BuildClient),
+        // Building a client may panic where there are none at all.
+        Err(_panic) => Err(ConnectError::LoadAuthorities),
     }
 }
 
 /// Sorts an error of the registry client.
-pub(crate) fn classify(error: &OciDistributionError) -> Failure {
+pub(crate) fn classify(error: &Error) -> Failure {
     match error {
-        OciDistributionError::ImageManifestNotFoundError(_) => Failure::NotFound,
-        OciDistributionError::RegistryError { envelope, .. } => {
-            let codes: Vec<&OciErrorCode> = envelope.errors.iter().map(|error| &error.code).collect();
-            if codes.iter().any(|code| {
-                matches!(
-                    code,
-                    OciErrorCode::ManifestUnknown | OciErrorCode::NameUnknown | OciErrorCode::BlobUnknown | OciErrorCode::NotFound
-                )
-            }) {
+        Error::Refused { errors, .. } => {
+            let has = |codes: &[&str]| errors.iter().any(|entry| codes.contains(&entry.code.as_str()));
+            if has(&["MANIFEST_UNKNOWN", "NAME_UNKNOWN", "BLOB_UNKNOWN", "NOT_FOUND"]) {
                 Failure::NotFound
-            } else if codes.iter().any(|code| matches!(code, OciErrorCode::Unauthorized | OciErrorCode::Denied)) {
+            } else if has(&["UNAUTHORIZED", "DENIED"]) {
                 Failure::Denied
-            } else if codes.iter().any(|code| matches!(code, OciErrorCode::Toomanyrequests)) {
+            } else if has(&["TOOMANYREQUESTS"]) {
                 Failure::Transient
             } else {
                 Failure::Permanent
             }
         }
-        OciDistributionError::ServerError { code, .. } => match code {
+        Error::Status { status, .. } => match status.as_u16() {
             404 => Failure::NotFound,
             401 | 403 => Failure::Denied,
             408 | 429 | 500.. => Failure::Transient,
             _ => Failure::Permanent,
         },
-        OciDistributionError::UnauthorizedError { .. } | OciDistributionError::AuthenticationFailure(_) => Failure::Denied,
-        OciDistributionError::RequestError(error) => match error.status().map(|status| status.as_u16()) {
+        Error::Unauthorized { .. } | Error::TokenRefused { .. } => Failure::Denied,
+        Error::Request(error) => match error.status().map(|status| status.as_u16()) {
             Some(404) => Failure::NotFound,
             Some(401 | 403) => Failure::Denied,
             Some(code) if code < 500 && code != 429 => Failure::Permanent,
@@ -205,7 +206,7 @@ pub(crate) fn classify(error: &OciDistributionError) -> Failure {
             None if error.is_connect() => Failure::Permanent,
             _ => Failure::Transient,
         },
-        OciDistributionError::IoError(_) => Failure::Transient,
+        Error::Upload(_) => Failure::Transient,
         _ => Failure::Permanent,
     }
 }

@@ -77,7 +77,7 @@ impl Room {
     /// Notes bytes that were written.
     ///
     /// # Errors
-    /// `StorageFull`: whoever writes stops and removes what he has written.
+    /// `StorageFull`: the caller stops and removes what it has written.
     pub(crate) fn wrote(&mut self, bytes: u64) -> io::Result<()> {
         self.bytes += bytes;
         if self.bytes < BYTES_BETWEEN {

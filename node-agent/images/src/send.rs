@@ -64,8 +64,9 @@ impl Remote {
         // Some registries want the length of nothing, too.
         let request = |http: &reqwest::Client| Ok(http.post(&url).header(CONTENT_LENGTH, 0).timeout(QUICK_ANSWER_WITHIN));
         let answer = expect(self.send(request).await?, StatusCode::ACCEPTED, &url).await?;
-        let location = answer.headers().get(LOCATION).ok_or(Error::RegistryNoLocationError)?.to_str()?;
-        answer.url().join(location).map_err(|error| Error::UrlParseError(error.to_string()))
+        let location = answer.headers().get(LOCATION).ok_or_else(|| Error::LocationMissing { url: url.clone() })?;
+        let location = location.to_str().map_err(|error| Error::LocationInvalid { url: url.clone(), source: error.into() })?;
+        answer.url().join(location).map_err(|error| Error::LocationInvalid { url, source: error.into() })
     }
 }
 
@@ -73,17 +74,17 @@ impl Remote {
 async fn expect(answer: Response, wanted: StatusCode, url: &str) -> Result<Response, Error> {
     match answer.status() {
         status if status == wanted => Ok(answer),
-        status if status.is_success() => Err(Error::SpecViolationError(format!("the registry answered {status} instead of {wanted}"))),
+        status if status.is_success() => Err(Error::UnexpectedSuccess { url: url.to_owned(), status, wanted }),
         _ => Err(refusal(answer, url).await),
     }
 }
 
 /// The outcome, or `None` as soon as it has not come and nothing has moved for this long.
-async fn while_moving<T>(work: impl Future<Output = T>, moved: &AtomicU64, patience: Duration) -> Option<T> {
+async fn while_moving<T>(work: impl Future<Output = T>, moved: &AtomicU64, timeout: Duration) -> Option<T> {
     let mut work = std::pin::pin!(work);
     loop {
         let before = moved.load(Ordering::Relaxed);
-        if let Ok(outcome) = tokio::time::timeout(patience, work.as_mut()).await {
+        if let Ok(outcome) = tokio::time::timeout(timeout, work.as_mut()).await {
             return Some(outcome);
         }
         if moved.load(Ordering::Relaxed) == before {

@@ -16,7 +16,7 @@
 //! lock                 held shared for a moment to add a reference, exclusively to collect garbage
 //! ```
 //!
-//! Every file appears whole, by rename, after its bytes are synced. Whoever needs something takes a lease first, names it in the lease,
+//! Every file appears whole, by rename, after its bytes are synced. A caller that needs something takes a lease first, names it in the lease,
 //! and only then looks whether it exists: garbage collection, which holds `lock` exclusively, can't take it away in between.
 
 mod claims;

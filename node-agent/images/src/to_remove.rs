@@ -9,7 +9,6 @@ use std::time::{Duration, SystemTime};
 /// What is known of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageUse {
-    /// Its ID.
     pub id: String,
     /// What removing it frees.
     pub size_bytes: u64,

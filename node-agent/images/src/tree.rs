@@ -39,7 +39,6 @@ pub(crate) struct Attributes {
     pub(crate) xattrs: Vec<(OsString, Vec<u8>)>,
 }
 
-/// An open tree.
 pub(crate) struct Tree {
     root: OwnedFd,
     /// The directory most recently written to: archives list siblings together.

@@ -340,7 +340,7 @@ async fn an_image_that_cannot_be_used_leaves_nothing() {
 async fn a_token_is_fetched_where_the_registry_says() {
     let ((_a, ours), (_b, theirs)) = (store(), store());
     add_image(&theirs, "registry.cluster.local/app:v1", b"x");
-    // The realm answers with a token for whoever proves to be "me:word".
+    // The realm answers with a token for a client that proves to be "me:word".
     let tokens = start(&theirs, |request| {
         let query = request.uri().query().unwrap();
         assert!(

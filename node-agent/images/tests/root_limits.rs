@@ -1,4 +1,4 @@
-//! Images that do not fit, and the machine's other users. Needs root: it mounts a small file system and runs programs as somebody else.
+//! Images that do not fit, and the machine's other users. Needs root: it mounts a small file system and runs programs as another user.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails here")]
 
 use std::fs;

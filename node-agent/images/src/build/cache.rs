@@ -55,7 +55,6 @@ impl Store {
         Ok(created)
     }
 
-    /// Remembers a step's result.
     pub(crate) fn remember_step(&self, key: &Digest, step: &CachedStep) -> Result<(), StoreError> {
         self.write_file(&self.path("build").join(key.hex()), &serde_json::to_vec(step).expect("a step has only string keys"))
     }

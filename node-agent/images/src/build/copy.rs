@@ -17,6 +17,7 @@ use super::ignore::Ignore;
 use crate::bounds::{DEPTH_MAX, unpacked_bytes_max};
 use crate::compression::decompress;
 use crate::digest::Digest;
+use crate::error::ExtractError;
 use crate::tree::{Attributes, Tree, TreePath, finish_file};
 use crate::unpack::{Whiteouts, extract_archive};
 
@@ -55,8 +56,33 @@ pub(crate) struct Placement {
     pub(crate) inline: Vec<(String, String)>,
 }
 
+/// Why sources cannot be found or placed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum CopyError {
+    #[error("{pattern}")]
+    Match { pattern: String, source: io::Error },
+    #[error("{name}")]
+    List { name: String, source: io::Error },
+    #[error("no source files were specified: {pattern:?} fits nothing")]
+    NoMatch { pattern: String },
+    #[error("failed to calculate checksum of {pattern:?}: not found")]
+    NotFound { pattern: String },
+    #[error("{path}")]
+    Entry { path: PathBuf, source: Box<CopyError> },
+    #[error("cannot replace the directory /{path} by a file")]
+    ReplaceDirectory { path: PathBuf },
+    #[error("cannot replace the file /{path} by a directory")]
+    ReplaceFile { path: PathBuf },
+    #[error(transparent)]
+    Read(io::Error),
+    #[error(transparent)]
+    Write(io::Error),
+    #[error(transparent)]
+    Extract(ExtractError),
+}
+
 /// The files that patterns stand for, sorted. A pattern that fits nothing is an error.
-pub(crate) fn find_sources(root: &Path, patterns: &[String], ignore: Option<&Ignore>) -> Result<Vec<Source>, String> {
+pub(crate) fn find_sources(root: &Path, patterns: &[String], ignore: Option<&Ignore>) -> Result<Vec<Source>, CopyError> {
     let mut sources = Vec::new();
     for pattern in patterns {
         let parts: Vec<String> = TreePath::clamp(pattern.as_bytes())
@@ -72,19 +98,19 @@ pub(crate) fn find_sources(root: &Path, patterns: &[String], ignore: Option<&Ign
                 .iter()
                 .map(|name| expand_part(root, name, part))
                 .collect::<io::Result<Vec<_>>>()
-                .map_err(|error| format!("{pattern}: {error}"))?
+                .map_err(|source| CopyError::Match { pattern: pattern.clone(), source })?
                 .concat();
         }
         let found = sources.len();
         for name in names {
             let Some(path) = resolve(root, &name) else { continue };
-            let meta = fs::symlink_metadata(&path).map_err(|error| format!("{name}: {error}"))?;
+            let meta = fs::symlink_metadata(&path).map_err(|source| CopyError::List { name: name.clone(), source })?;
             let hidden = |name: &str| ignore.is_some_and(|ignore| !name.is_empty() && ignore.hides(name));
             let descend = meta.is_dir() && (!hidden(&name) || ignore.is_some_and(Ignore::has_exceptions));
             let mut entries = Vec::new();
             if descend {
                 walk(&path, Path::new(""), &name, &hidden, ignore.is_some_and(Ignore::has_exceptions), &mut entries)
-                    .map_err(|error| format!("{name}: {error}"))?;
+                    .map_err(|source| CopyError::List { name: name.clone(), source })?;
             } else if !meta.is_dir() && !hidden(&name) {
                 entries.push(SourceEntry { name: PathBuf::new(), path, meta: meta.clone() });
             }
@@ -96,8 +122,8 @@ pub(crate) fn find_sources(root: &Path, patterns: &[String], ignore: Option<&Ign
         }
         if sources.len() == found {
             return Err(match glob::is_pattern(pattern) {
-                true => format!("no source files were specified: {pattern:?} fits nothing"),
-                false => format!("failed to calculate checksum of {pattern:?}: not found"),
+                true => CopyError::NoMatch { pattern: pattern.clone() },
+                false => CopyError::NotFound { pattern: pattern.clone() },
             });
         }
     }
@@ -137,8 +163,8 @@ pub(crate) fn digest_of(sources: &[Source]) -> io::Result<Digest> {
 }
 
 /// Writes the sources into the tree at `root`.
-pub(crate) fn place(root: &Path, sources: &[Source], placement: &Placement) -> Result<(), String> {
-    let mut tree = Tree::open(root, &[]).map_err(|error| error.to_string())?;
+pub(crate) fn place(root: &Path, sources: &[Source], placement: &Placement) -> Result<(), CopyError> {
+    let mut tree = Tree::open(root, &[]).map_err(CopyError::Write)?;
     let destination = TreePath::clamp(placement.destination.as_bytes());
     let into_directory = placement.destination.ends_with('/')
         || placement.destination.ends_with("/.")
@@ -164,7 +190,7 @@ struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    fn source(&mut self, source: &Source, target: &TreePath) -> Result<(), String> {
+    fn source(&mut self, source: &Source, target: &TreePath) -> Result<(), CopyError> {
         if source.directory {
             self.directory(target, &Attributes { mode: self.placement.mode.unwrap_or(0o755), ..self.owned(0, 0) })?;
         } else if self.placement.extract
@@ -178,12 +204,12 @@ impl Writer<'_> {
                 true => target.clone(),
                 false => entry.name.iter().fold(target.clone(), |path, part| path.join(part)),
             };
-            self.entry(entry, &path).map_err(|problem| format!("{}: {problem}", entry.path.display()))?;
+            self.entry(entry, &path).map_err(|error| CopyError::Entry { path: entry.path.clone(), source: Box::new(error) })?;
         }
         Ok(())
     }
 
-    fn entry(&mut self, entry: &SourceEntry, path: &TreePath) -> Result<(), String> {
+    fn entry(&mut self, entry: &SourceEntry, path: &TreePath) -> Result<(), CopyError> {
         let meta = &entry.meta;
         let kind = meta.file_type();
         let mut attributes = Attributes {
@@ -198,21 +224,20 @@ impl Writer<'_> {
             return Ok(());
         }
         if self.tree.leads_to_directory(path) && !kind.is_symlink() {
-            return Err(format!("cannot replace the directory /{} by a file", path.to_path().display()));
+            return Err(CopyError::ReplaceDirectory { path: path.to_path() });
         }
-        let failed = |error: io::Error| error.to_string();
         if kind.is_symlink() {
-            let target = fs::read_link(&entry.path).map_err(failed)?;
-            return self.tree.symlink(path, target.as_os_str().as_bytes(), &attributes).map_err(failed);
+            let target = fs::read_link(&entry.path).map_err(CopyError::Read)?;
+            return self.tree.symlink(path, target.as_os_str().as_bytes(), &attributes).map_err(CopyError::Write);
         }
         if kind.is_file() {
             if self.placement.owner.is_none() {
-                attributes.xattrs = image_attributes(&entry.path).map_err(failed)?;
+                attributes.xattrs = image_attributes(&entry.path).map_err(CopyError::Read)?;
             }
-            let mut from = File::open(&entry.path).map_err(failed)?;
-            let mut to = self.tree.create_file(path).map_err(failed)?;
-            io::copy(&mut from, &mut to).map_err(failed)?;
-            return finish_file(&to, &attributes).map_err(failed);
+            let mut from = File::open(&entry.path).map_err(CopyError::Read)?;
+            let mut to = self.tree.create_file(path).map_err(CopyError::Write)?;
+            io::copy(&mut from, &mut to).map_err(CopyError::Write)?;
+            return finish_file(&to, &attributes).map_err(CopyError::Write);
         }
         let flag = match kind {
             kind if kind.is_fifo() => SFlag::S_IFIFO,
@@ -220,31 +245,31 @@ impl Writer<'_> {
             _ => SFlag::S_IFCHR,
         };
         let device = (nix::sys::stat::major(meta.rdev()), nix::sys::stat::minor(meta.rdev()));
-        self.tree.special(path, flag, device, &attributes).map_err(failed)
+        self.tree.special(path, flag, device, &attributes).map_err(CopyError::Write)
     }
 
     /// A directory that is there, even by way of a link, stays as it is.
-    fn directory(&mut self, path: &TreePath, attributes: &Attributes) -> Result<(), String> {
+    fn directory(&mut self, path: &TreePath, attributes: &Attributes) -> Result<(), CopyError> {
         if path.is_root() || self.tree.leads_to_directory(path) {
             return Ok(());
         }
-        if self.tree.stat(path).map_err(|error| error.to_string())?.is_some() {
-            return Err(format!("cannot replace the file /{} by a directory", path.to_path().display()));
+        if self.tree.stat(path).map_err(CopyError::Write)?.is_some() {
+            return Err(CopyError::ReplaceFile { path: path.to_path() });
         }
-        self.tree.directory(path, attributes).map_err(|error| error.to_string())
+        self.tree.directory(path, attributes).map_err(CopyError::Write)
     }
 
-    fn inline(&mut self, path: &TreePath, content: &str) -> Result<(), String> {
+    fn inline(&mut self, path: &TreePath, content: &str) -> Result<(), CopyError> {
         let attributes = Attributes { mode: self.placement.mode.unwrap_or(0o644), ..self.owned(0, 0) };
         let outcome = self.tree.create_file(path).and_then(|mut file| {
             file.write_all(content.as_bytes())?;
             finish_file(&file, &attributes)
         });
-        outcome.map_err(|error| error.to_string())
+        outcome.map_err(CopyError::Write)
     }
 
     /// Extracts an archive; `false` if the file is none.
-    fn extract(&mut self, entry: &SourceEntry, target: &TreePath) -> Result<bool, String> {
+    fn extract(&mut self, entry: &SourceEntry, target: &TreePath) -> Result<bool, CopyError> {
         if !entry.meta.is_file() || !is_archive(&entry.path) {
             return Ok(false);
         }
@@ -257,11 +282,11 @@ impl Writer<'_> {
             target.clone()
         };
         self.directory(&target, &Attributes { mode: 0o755, ..self.owned(0, 0) })?;
-        let file = File::open(&entry.path).map_err(|error| error.to_string())?;
-        let mut plain = decompress(file).map_err(|error| error.to_string())?;
+        let file = File::open(&entry.path).map_err(CopyError::Read)?;
+        let mut plain = decompress(file).map_err(CopyError::Read)?;
         let bytes_max = unpacked_bytes_max(entry.meta.len());
         extract_archive(&mut plain, bytes_max, self.root, &[], &target, Whiteouts::Literal, self.placement.archive_owner)
-            .map_err(|error| crate::error::chain(&error))?;
+            .map_err(CopyError::Extract)?;
         Ok(true)
     }
 
@@ -387,7 +412,7 @@ mod tests {
         context
     }
 
-    fn find(context: &Path, patterns: &[&str], ignore: &str) -> Result<Vec<Source>, String> {
+    fn find(context: &Path, patterns: &[&str], ignore: &str) -> Result<Vec<Source>, CopyError> {
         let patterns: Vec<String> = patterns.iter().map(|pattern| (*pattern).to_owned()).collect();
         find_sources(context, &patterns, Some(&Ignore::parse(ignore).unwrap()))
     }
@@ -402,8 +427,8 @@ mod tests {
         assert_eq!(found(&["src"], "**/*.o\n!src/keep.o"), ["src:deep", "src:keep.o", "src:main.c"]);
         assert_eq!(found(&["src"], "src\n!src/main.c"), ["src:main.c"]);
         assert_eq!(found(&["../../b.txt"], ""), ["b.txt:"], "nothing is above the context");
-        assert!(find(context.path(), &["none"], "").unwrap_err().contains("\"none\""));
-        assert!(find(context.path(), &["*.rs"], "").unwrap_err().contains("fits nothing"));
+        assert!(find(context.path(), &["none"], "").unwrap_err().to_string().contains("\"none\""));
+        assert!(find(context.path(), &["*.rs"], "").unwrap_err().to_string().contains("fits nothing"));
         assert!(find(context.path(), &["a.txt"], "*.txt").is_err(), "an ignored file is not there");
         assert!(find(context.path(), &["escape"], "").is_err(), "a link out of the context leads nowhere");
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::SystemTime;
@@ -11,17 +12,17 @@ use trierarch_runtime::spec::RootfsSpec;
 use trierarch_runtime::trees;
 
 use super::cache::CachedStep;
-use super::copy::{Placement, digest_of, find_sources, place};
-use super::expand::{expand, expand_unquoted};
+use super::copy::{CopyError, Placement, digest_of, find_sources, place};
+use super::expand::{ExpandError, expand, expand_unquoted};
 use super::layer::{LayerOptions, commit_upper};
 use super::overlay::{Workspace, with_mounts};
 use super::parse::{Command, Copy, Heredoc, Instruction, Kind};
 use super::plan::{Base, find};
-use super::state::State;
+use super::state::{State, StateError};
 use super::{BuildError, BuildOptions, Inputs, RunRequest};
 use crate::clock;
 use crate::digest::Digest;
-use crate::error::{IoContext, StoreError};
+use crate::error::{IoContext, StoreError, chain};
 use crate::image::{Image, Layer};
 use crate::layers::{RootfsLayers, chain_ids};
 use crate::lease::Lease;
@@ -42,7 +43,7 @@ pub(super) fn execute(store: &Store, options: &BuildOptions, inputs: &Inputs, pr
     }
     let mut state = build.states.pop_last().map(|(_, state)| state).unwrap_or_else(State::scratch);
     for (key, value) in &options.labels {
-        let problem = |problem| BuildError::Line { file: inputs.file.clone(), line: 1, problem };
+        let problem = |error: StateError| BuildError::Line { file: inputs.file.clone(), line: 1, problem: chain(&error) };
         state.add_label(key, value).map_err(problem)?;
     }
     build.finish(&state)
@@ -62,22 +63,36 @@ struct Build<'a> {
     total: usize,
 }
 
-/// A step's problem: of the line, or of the machine.
+/// Why a step failed. All but `Store` are reported with the instruction's line.
+#[derive(Debug, thiserror::Error)]
 enum StepError {
-    Problem(String),
-    Store(StoreError),
-}
-
-impl From<StoreError> for StepError {
-    fn from(error: StoreError) -> Self {
-        Self::Store(error)
-    }
-}
-
-impl From<String> for StepError {
-    fn from(problem: String) -> Self {
-        Self::Problem(problem)
-    }
+    #[error(transparent)]
+    Expand(#[from] ExpandError),
+    #[error(transparent)]
+    Configure(#[from] StateError),
+    #[error(transparent)]
+    Copy(#[from] CopyError),
+    #[error("invalid chmod parameter: {text:?} must be octal")]
+    ParseMode { text: String },
+    #[error(transparent)]
+    ResolveOwner(trierarch_runtime::Error),
+    #[error("invalid from flag value {from}: no such stage or image")]
+    UnknownSource { from: String },
+    #[error("there is nothing to copy from")]
+    NoSource,
+    #[error("mount the layers")]
+    Mount(#[source] io::Error),
+    #[error("create {path}")]
+    CreateWorkdir { path: String, source: io::Error },
+    #[error("RUN needs a container runtime, and none was given")]
+    NoRunner,
+    /// [`super::RunStep`] reports its failure as text.
+    #[error("{message}")]
+    Runner { message: String },
+    #[error("the command '{command}' returned a non-zero code: {code}")]
+    Exit { command: String, code: i32 },
+    #[error(transparent)]
+    Store(#[from] StoreError),
 }
 
 impl Build<'_> {
@@ -101,8 +116,8 @@ impl Build<'_> {
         };
         for instruction in &stage.instructions {
             self.step(number, instruction, &mut state).map_err(|error| match error {
-                StepError::Problem(problem) => BuildError::Line { file: self.inputs.file.clone(), line: instruction.line, problem },
                 StepError::Store(source) => BuildError::Store(source),
+                error => BuildError::Line { file: self.inputs.file.clone(), line: instruction.line, problem: chain(&error) },
             })?;
         }
         Ok(state)
@@ -185,9 +200,7 @@ impl Build<'_> {
         let destination = state.absolute(&word(&copy.destination)?);
         let chown = copy.chown.as_deref().map(&word).transpose()?;
         let chmod = copy.chmod.as_deref().map(&word).transpose()?;
-        let mode = chmod
-            .map(|text| u32::from_str_radix(&text, 8).map_err(|_not_octal| format!("invalid chmod parameter: {text:?} must be octal")))
-            .transpose()?;
+        let mode = chmod.map(|text| u32::from_str_radix(&text, 8).map_err(|_not_octal| StepError::ParseMode { text })).transpose()?;
         let inline = copy.inline.iter().map(|Heredoc { name, body, literal }| {
             let expanded = (!literal).then(|| expand_unquoted(body, escape, &|key| state.lookup(key)).ok()).flatten();
             (name.clone(), expanded.unwrap_or_else(|| body.clone()))
@@ -199,7 +212,7 @@ impl Build<'_> {
             Some((chain, _)) => (None, json!({ "from": chain, "patterns": patterns })),
             None => {
                 let found = find_sources(&self.options.context, &patterns, Some(&self.inputs.ignore))?;
-                let digest = digest_of(&found).map_err(|error| error.to_string())?;
+                let digest = digest_of(&found).map_err(CopyError::Read)?;
                 (Some(found), json!({ "context": digest }))
             }
         };
@@ -224,16 +237,21 @@ impl Build<'_> {
                 inline,
             };
             let outcome = with_mounts(lower, source_layers, workspace, |views| match (views.source, &found) {
-                (Some(root), _) => place(views.merged, &find_sources(root, &patterns, None)?, &placement),
-                (None, Some(found)) => place(views.merged, found, &placement),
-                (None, None) => Err("there is nothing to copy from".to_owned()),
+                (Some(root), _) => Ok(place(views.merged, &find_sources(root, &patterns, None)?, &placement)?),
+                (None, Some(found)) => Ok(place(views.merged, found, &placement)?),
+                (None, None) => Err(StepError::NoSource),
             });
-            outcome.map_err(|error| format!("mount the layers: {error}"))?
+            outcome.map_err(StepError::Mount)?
         })
     }
 
     /// The stage or image that `COPY --from` names: the digest that stands for it, and its layers.
-    fn source(&self, from: &str, number: usize, word: &dyn Fn(&str) -> Result<String, String>) -> Result<(String, Vec<Layer>), StepError> {
+    fn source(
+        &self,
+        from: &str,
+        number: usize,
+        word: &dyn Fn(&str) -> Result<String, ExpandError>,
+    ) -> Result<(String, Vec<Layer>), StepError> {
         if let Some(stage) = find(from, &self.inputs.plan.stages[..number]) {
             let layers = self.states[&stage].layers.clone();
             return Ok((chain_name(&layers), layers));
@@ -244,7 +262,7 @@ impl Build<'_> {
             .images
             .get(&name)
             .or_else(|| self.inputs.images.get(from))
-            .ok_or_else(|| format!("invalid from flag value {from}: no such stage or image"))?;
+            .ok_or_else(|| StepError::UnknownSource { from: from.to_owned() })?;
         Ok((chain_name(&image.layers), image.layers.clone()))
     }
 
@@ -256,15 +274,17 @@ impl Build<'_> {
         if self.cached(&key, &text, state)? {
             return Ok(());
         }
-        let runner = self.options.runner.clone().ok_or_else(|| "RUN needs a container runtime, and none was given".to_owned())?;
+        let runner = self.options.runner.clone().ok_or(StepError::NoRunner)?;
         let progress = self.progress.clone();
         self.change_files(&key, text, state, None, |workspace, lower, _| {
             let (upper, work) = (workspace.upper.clone(), workspace.work.clone());
             let request = RunRequest { lower: lower.clone(), upper, work, args: args.clone(), env, cwd, user };
-            let code = runner.run(&request, &mut |bytes| progress.report(Event::Output { bytes: bytes.to_vec() }))?;
+            let code = runner
+                .run(&request, &mut |bytes| progress.report(Event::Output { bytes: bytes.to_vec() }))
+                .map_err(|message| StepError::Runner { message })?;
             match code {
                 0 => Ok(()),
-                code => Err(format!("the command '{}' returned a non-zero code: {code}", args.join(" "))),
+                code => Err(StepError::Exit { command: args.join(" "), code }),
             }
         })
     }
@@ -285,7 +305,7 @@ impl Build<'_> {
                 }
                 tree.directory(&path, &Attributes { mode: 0o755, ..Attributes::default() })
             });
-            made.and_then(|made| made).map_err(|error| format!("create {path}: {error}"))
+            made.and_then(|made| made).map_err(|source| StepError::CreateWorkdir { path, source })
         })
     }
 
@@ -296,7 +316,7 @@ impl Build<'_> {
         text: String,
         state: &mut State,
         source: Option<&RootfsLayers>,
-        change: impl FnOnce(&Workspace, &RootfsLayers, Option<&RootfsLayers>) -> Result<(), String>,
+        change: impl FnOnce(&Workspace, &RootfsLayers, Option<&RootfsLayers>) -> Result<(), StepError>,
     ) -> Result<(), StepError> {
         self.report(text.clone(), false);
         self.protect(&state.layers)?;
@@ -306,7 +326,7 @@ impl Build<'_> {
         let workspace = Workspace::create(&directory).during("create", &directory)?;
         let outcome = (|| {
             copy_root_attributes(&lower, &workspace.upper)?;
-            change(&workspace, &lower, source).map_err(StepError::Problem)?;
+            change(&workspace, &lower, source)?;
             let options = LayerOptions { mtime_max: self.options.source_date_epoch, ..LayerOptions::default() };
             Ok::<_, StepError>(commit_upper(self.store, &workspace.upper, &lower.lowerdirs(), options, &self.lease)?)
         })();
@@ -385,7 +405,7 @@ fn chain_name(layers: &[Layer]) -> String {
 }
 
 /// `--chown=USER[:GROUP]`: numbers, or names in the image's files. A user alone gives its own group; a number alone, that group.
-fn owner(text: &str, lower: &RootfsLayers, workspace: &Workspace) -> Result<(u32, u32), String> {
+fn owner(text: &str, lower: &RootfsLayers, workspace: &Workspace) -> Result<(u32, u32), StepError> {
     let numbers = |text: &str| -> Option<(u32, u32)> {
         let (user, group) = text.split_once(':').unwrap_or((text, text));
         Some((user.parse().ok()?, group.parse().ok()?))
@@ -394,7 +414,7 @@ fn owner(text: &str, lower: &RootfsLayers, workspace: &Workspace) -> Result<(u32
         return Ok(owner);
     }
     let rootfs = RootfsSpec::overlay(lower.lowerdirs(), &workspace.upper, &workspace.work);
-    let user = trierarch_runtime::users::resolve(&rootfs, text).map_err(|error| crate::error::chain(&error))?.user;
+    let user = trierarch_runtime::users::resolve(&rootfs, text).map_err(StepError::ResolveOwner)?.user;
     Ok((user.uid, user.gid))
 }
 

@@ -1,7 +1,33 @@
 //! Words, quotes and variables of a Containerfile. Pure. Spec: the Dockerfile reference, "Environment replacement".
 
+/// Why a text cannot be split or expanded.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ExpandError {
+    #[error("unexpected end of statement while looking for matching single-quote")]
+    OpenSingleQuote,
+    #[error("unexpected end of statement while looking for matching double-quote")]
+    OpenDoubleQuote,
+    #[error("syntax error: missing '{end}'")]
+    Unclosed { end: char },
+    #[error("syntax error: bad substitution")]
+    BadSubstitution,
+    #[error("unsupported modifier ({modifier}) in substitution")]
+    Modifier { modifier: char },
+    #[error("{name}: not allowed to be empty")]
+    Empty { name: String },
+    #[error("{name}: not allowed to be unset")]
+    Unset { name: String },
+    /// `${name:?word}` of a variable without a value.
+    #[error("{name}: {word}")]
+    Required { name: String, word: String },
+    #[error("substitutions are nested more than {DEPTH_MAX} deep")]
+    TooDeep,
+    #[error("variables would make this longer than {} MiB", ADDED_BYTES_MAX >> 20)]
+    TooLong,
+}
+
 /// Splits at blanks outside quotes. Quotes and escapes stay in the words.
-pub(crate) fn split_words(text: &str, escape: char) -> Result<Vec<String>, String> {
+pub(crate) fn split_words(text: &str, escape: char) -> Result<Vec<String>, ExpandError> {
     let mut words = Vec::new();
     let mut word = String::new();
     let mut quote = None;
@@ -29,10 +55,7 @@ pub(crate) fn split_words(text: &str, escape: char) -> Result<Vec<String>, Strin
         }
     }
     if quote.is_some() {
-        return Err(format!(
-            "unexpected end of statement while looking for matching {}-quote",
-            if quote == Some('"') { "double" } else { "single" }
-        ));
+        return Err(if quote == Some('"') { ExpandError::OpenDoubleQuote } else { ExpandError::OpenSingleQuote });
     }
     if !word.is_empty() {
         words.push(word);
@@ -46,12 +69,12 @@ const DEPTH_MAX: u32 = 64;
 
 /// Removes quotes and replaces variables: `$x`, `${x}`, `${x:-word}`, `${x:+word}`, `${x:?word}`, and these without the colon. Nothing is replaced
 /// in single quotes.
-pub(crate) fn expand(text: &str, escape: char, lookup: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
+pub(crate) fn expand(text: &str, escape: char, lookup: &dyn Fn(&str) -> Option<String>) -> Result<String, ExpandError> {
     Expander::new(&text.chars().collect::<Vec<char>>(), escape, lookup).until(None)
 }
 
 /// As `expand`, for text in which quotes are ordinary characters (JSON form, heredocs).
-pub(crate) fn expand_unquoted(text: &str, escape: char, lookup: &dyn Fn(&str) -> Option<String>) -> Result<String, String> {
+pub(crate) fn expand_unquoted(text: &str, escape: char, lookup: &dyn Fn(&str) -> Option<String>) -> Result<String, ExpandError> {
     let chars: Vec<char> = text.chars().collect();
     Expander { has_quotes: false, ..Expander::new(&chars, escape, lookup) }.until(None)
 }
@@ -72,7 +95,7 @@ impl<'a> Expander<'a> {
     }
 
     /// Expands up to `end`, which is consumed, or to the end of the text.
-    fn until(&mut self, end: Option<char>) -> Result<String, String> {
+    fn until(&mut self, end: Option<char>) -> Result<String, ExpandError> {
         let mut out = String::new();
         while let Some(c) = self.next() {
             match c {
@@ -86,21 +109,21 @@ impl<'a> Expander<'a> {
         }
         match end {
             None => Ok(out),
-            Some(end) => Err(format!("syntax error: missing '{end}'")),
+            Some(end) => Err(ExpandError::Unclosed { end }),
         }
     }
 
-    fn single_quoted(&mut self, out: &mut String) -> Result<(), String> {
+    fn single_quoted(&mut self, out: &mut String) -> Result<(), ExpandError> {
         loop {
             match self.next() {
                 Some('\'') => return Ok(()),
                 Some(c) => out.push(c),
-                None => return Err("unexpected end of statement while looking for matching single-quote".into()),
+                None => return Err(ExpandError::OpenSingleQuote),
             }
         }
     }
 
-    fn double_quoted(&mut self, out: &mut String) -> Result<(), String> {
+    fn double_quoted(&mut self, out: &mut String) -> Result<(), ExpandError> {
         loop {
             match self.next() {
                 Some('"') => return Ok(()),
@@ -113,12 +136,12 @@ impl<'a> Expander<'a> {
                     }
                 },
                 Some(c) => out.push(c),
-                None => return Err("unexpected end of statement while looking for matching double-quote".into()),
+                None => return Err(ExpandError::OpenDoubleQuote),
             }
         }
     }
 
-    fn variable(&mut self, out: &mut String) -> Result<(), String> {
+    fn variable(&mut self, out: &mut String) -> Result<(), ExpandError> {
         if self.chars.get(self.at) != Some(&'{') {
             let name = self.name();
             if name.is_empty() {
@@ -130,21 +153,21 @@ impl<'a> Expander<'a> {
         }
         self.at += 1;
         let name = self.name();
-        let mut operator = self.next().ok_or("syntax error: missing '}'")?;
+        let mut operator = self.next().ok_or(ExpandError::Unclosed { end: '}' })?;
         let value = (self.lookup)(&name);
         if name.is_empty() {
-            return Err("syntax error: bad substitution".into());
+            return Err(ExpandError::BadSubstitution);
         }
         if operator == '}' {
             return self.add(out, &value.unwrap_or_default());
         }
         let colon = operator == ':';
         if colon {
-            operator = self.next().ok_or("syntax error: missing '}'")?;
+            operator = self.next().ok_or(ExpandError::Unclosed { end: '}' })?;
         }
         self.depth += 1;
         if self.depth > DEPTH_MAX {
-            return Err(format!("substitutions are nested more than {DEPTH_MAX} deep"));
+            return Err(ExpandError::TooDeep);
         }
         let word = self.until(Some('}'))?;
         self.depth -= 1;
@@ -154,17 +177,17 @@ impl<'a> Expander<'a> {
             ('-' | '?', Some(value)) => self.add(out, &value)?,
             ('-', None) | ('+', Some(_)) => out.push_str(&word),
             ('+', None) => {}
-            ('?', None) if word.is_empty() => return Err(format!("{name}: not allowed to be {}", if colon { "empty" } else { "unset" })),
-            ('?', None) => return Err(format!("{name}: {word}")),
-            (other, _) => return Err(format!("unsupported modifier ({other}) in substitution")),
+            ('?', None) if word.is_empty() => return Err(if colon { ExpandError::Empty { name } } else { ExpandError::Unset { name } }),
+            ('?', None) => return Err(ExpandError::Required { name, word }),
+            (other, _) => return Err(ExpandError::Modifier { modifier: other }),
         }
         Ok(())
     }
 
-    fn add(&mut self, out: &mut String, value: &str) -> Result<(), String> {
+    fn add(&mut self, out: &mut String, value: &str) -> Result<(), ExpandError> {
         self.added_bytes += value.len();
         if self.added_bytes > ADDED_BYTES_MAX {
-            return Err(format!("variables would make this longer than {} MiB", ADDED_BYTES_MAX >> 20));
+            return Err(ExpandError::TooLong);
         }
         out.push_str(value);
         Ok(())
@@ -229,7 +252,7 @@ mod tests {
         ] {
             assert_eq!(expand(text, '\\', &lookup).as_deref(), Ok(expected), "{text}");
         }
-        assert_eq!(expand("${none:?is needed}", '\\', &lookup), Err("none: is needed".into()));
+        assert_eq!(expand("${none:?is needed}", '\\', &lookup).unwrap_err().to_string(), "none: is needed");
         assert!(expand("${x", '\\', &lookup).is_err() && expand("\"x", '\\', &lookup).is_err() && expand("${x^y}", '\\', &lookup).is_err());
         assert_eq!(expand_unquoted("it's \"$x\" \\\"\\$x", '\\', &lookup).as_deref(), Ok("it's \"value\" \"$x"));
     }
@@ -238,8 +261,8 @@ mod tests {
     fn what_variables_add_is_bounded() {
         let long = |_: &str| Some("x".repeat(1000));
         assert_eq!(expand(&"$x".repeat(1000), '\\', &long).map(|text| text.len()), Ok(1_000_000));
-        assert!(expand(&"$x".repeat(100_000), '\\', &long).unwrap_err().contains("longer than 1 MiB"));
-        assert!(expand(&"${none:-".repeat(100_000), '\\', &|_| None).unwrap_err().contains("nested"));
+        assert!(expand(&"$x".repeat(100_000), '\\', &long).unwrap_err().to_string().contains("longer than 1 MiB"));
+        assert!(expand(&"${none:-".repeat(100_000), '\\', &|_| None).unwrap_err().to_string().contains("nested"));
     }
 
     #[test]

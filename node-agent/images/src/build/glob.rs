@@ -6,6 +6,15 @@ use std::str::Chars;
 
 use regex::Regex;
 
+/// Why a text is no pattern.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GlobError {
+    #[error("syntax error in pattern {pattern:?}")]
+    Syntax { pattern: String },
+    #[error("pattern {pattern:?}")]
+    Compile { pattern: String, source: regex::Error },
+}
+
 /// A compiled pattern.
 #[derive(Clone, Debug)]
 pub(crate) enum Glob {
@@ -19,7 +28,7 @@ impl Glob {
     ///
     /// # Errors
     /// An open bracket, or nothing after a backslash.
-    pub(crate) fn path(pattern: &str) -> Result<Self, String> {
+    pub(crate) fn path(pattern: &str) -> Result<Self, GlobError> {
         Self::new(pattern, true)
     }
 
@@ -27,16 +36,16 @@ impl Glob {
     ///
     /// # Errors
     /// As [`Self::path`].
-    pub(crate) fn name(pattern: &str) -> Result<Self, String> {
+    pub(crate) fn name(pattern: &str) -> Result<Self, GlobError> {
         Self::new(pattern, false)
     }
 
-    fn new(pattern: &str, directories: bool) -> Result<Self, String> {
+    fn new(pattern: &str, directories: bool) -> Result<Self, GlobError> {
         if !is_pattern(pattern) && !pattern.contains('\\') {
             return Ok(Self::Exact(pattern.to_owned()));
         }
-        let text = translate(pattern, directories).ok_or_else(|| format!("syntax error in pattern {pattern:?}"))?;
-        Regex::new(&text).map(Self::Expression).map_err(|error| format!("pattern {pattern:?}: {error}"))
+        let text = translate(pattern, directories).ok_or_else(|| GlobError::Syntax { pattern: pattern.to_owned() })?;
+        Regex::new(&text).map(Self::Expression).map_err(|source| GlobError::Compile { pattern: pattern.to_owned(), source })
     }
 
     pub(crate) fn fits(&self, text: &str) -> bool {
@@ -156,7 +165,7 @@ mod tests {
         assert!(Glob::name("*.rs").unwrap().fits("main.rs") && !Glob::name("**").unwrap().fits("a/b"));
         assert!(!Glob::name("a[^b]c").unwrap().fits("a/c"));
         for wrong in ["[ab", "a\\", "[a-"] {
-            assert!(Glob::path(wrong).unwrap_err().contains("syntax error in pattern"), "{wrong}");
+            assert!(Glob::path(wrong).unwrap_err().to_string().contains("syntax error in pattern"), "{wrong}");
         }
     }
 

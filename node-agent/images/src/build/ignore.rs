@@ -1,6 +1,15 @@
 //! `.dockerignore`: which files of the context a build does not see. Pure. Spec: the Dockerfile reference, ".dockerignore file".
 
-use super::glob::Glob;
+use super::glob::{Glob, GlobError};
+
+/// A line that is no rule; lines count from 1.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum IgnoreError {
+    #[error("line {line}: illegal exclusion pattern: \"!\"")]
+    EmptyExclusion { line: usize },
+    #[error("line {line}")]
+    Pattern { line: usize, source: GlobError },
+}
 
 /// The patterns of one file, in order: the last that fits decides.
 #[derive(Clone, Debug, Default)]
@@ -18,13 +27,10 @@ struct Rule {
 impl Ignore {
     /// # Errors
     /// A line that is no pattern: left out, it would let files through that it means to hide.
-    pub(crate) fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, IgnoreError> {
         // No name ends with a carriage return: it ends a line with a line feed, or, in old files, alone.
         let lines = text.lines().enumerate().flat_map(|(number, line)| line.split('\r').map(move |line| (number, line)));
-        let rules = lines.filter_map(|(number, line)| {
-            let rule = rule(line).transpose()?;
-            Some(rule.map_err(|problem| format!("line {}: {problem}", number + 1)))
-        });
+        let rules = lines.filter_map(|(number, line)| rule(line, number + 1).transpose());
         Ok(Self { rules: rules.collect::<Result<_, _>>()? })
     }
 
@@ -52,18 +58,22 @@ impl Rule {
     }
 }
 
-fn rule(line: &str) -> Result<Option<Rule>, String> {
+fn rule(line: &str, number: usize) -> Result<Option<Rule>, IgnoreError> {
     if line.starts_with('#') {
         return Ok(None);
     }
     let line = line.trim();
     let (again, pattern) = match line.strip_prefix('!') {
-        Some(rest) if rest.trim().is_empty() => return Err("illegal exclusion pattern: \"!\"".to_owned()),
+        Some(rest) if rest.trim().is_empty() => return Err(IgnoreError::EmptyExclusion { line: number }),
         Some(rest) => (true, rest.trim()),
         None => (false, line),
     };
     let pattern = clean(pattern);
-    if pattern.is_empty() { Ok(None) } else { Ok(Some(Rule { again, pattern: Glob::path(&pattern)? })) }
+    if pattern.is_empty() {
+        return Ok(None);
+    }
+    let pattern = Glob::path(&pattern).map_err(|source| IgnoreError::Pattern { line: number, source })?;
+    Ok(Some(Rule { again, pattern }))
 }
 
 /// The shortest way to say the same, from the context's root. What leads out of the context fits nothing in it.
@@ -111,7 +121,7 @@ mod tests {
 
     #[test]
     fn a_line_that_is_no_pattern_is_named() {
-        assert_eq!(Ignore::parse("a\n\nsecret[\n").unwrap_err(), "line 3: syntax error in pattern \"secret[\"");
-        assert_eq!(Ignore::parse("!\n").unwrap_err(), "line 1: illegal exclusion pattern: \"!\"");
+        assert_eq!(crate::chain(&Ignore::parse("a\n\nsecret[\n").unwrap_err()), "line 3: syntax error in pattern \"secret[\"");
+        assert_eq!(crate::chain(&Ignore::parse("!\n").unwrap_err()), "line 1: illegal exclusion pattern: \"!\"");
     }
 }

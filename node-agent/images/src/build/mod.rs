@@ -29,12 +29,12 @@ pub use self::run::RuntimeRunner;
 
 use self::parse::Kind;
 use self::plan::{Base, Plan};
-use crate::error::StoreError;
+use crate::error::{StoreError, chain};
 use crate::image::Image;
 use crate::layers::RootfsLayers;
 use crate::progress::Progress;
 use crate::pull::{PullError, pull};
-use crate::reference::Reference;
+use crate::reference::{Reference, ReferenceError};
 use crate::remote::RegistryOptions;
 use crate::store::Store;
 
@@ -105,7 +105,6 @@ pub enum BuildError {
         file: String,
         /// From 1.
         line: usize,
-        /// What is wrong.
         problem: String,
     },
     /// A base image is neither here nor to be had.
@@ -115,19 +114,12 @@ pub enum BuildError {
         file: String,
         /// Of its FROM or COPY.
         line: usize,
-        /// The image.
         image: String,
-        /// Why.
         source: Box<PullError>,
     },
     /// There is no Containerfile, or it cannot be read.
     #[error("read {path}")]
-    Read {
-        /// Which file.
-        path: PathBuf,
-        /// Why.
-        source: io::Error,
-    },
+    Read { path: PathBuf, source: io::Error },
     /// The store refused, the disk is full.
     #[error("build")]
     Store(#[from] StoreError),
@@ -154,14 +146,14 @@ pub async fn build(store: &Store, options: &BuildOptions, progress: Progress) ->
     let path = containerfile(options);
     let text = read_text(&path)?;
     let file = path.strip_prefix(&options.context).unwrap_or(&path).display().to_string();
-    let at = |error: parse::ParseError| BuildError::Line { file: file.clone(), line: error.line, problem: error.problem };
-    let parsed = parse::parse(&text).map_err(at)?;
-    let plan = plan::plan(&parsed, &options.args, options.target.as_deref()).map_err(at)?;
+    let at = |line, problem| BuildError::Line { file: file.clone(), line, problem };
+    let parsed = parse::parse(&text).map_err(|error| at(error.line, chain(&error.problem)))?;
+    let plan = plan::plan(&parsed, &options.args, options.target.as_deref()).map_err(|error| at(error.line, chain(&error.problem)))?;
     let mut images = BTreeMap::new();
     for (name, line) in images_of(&plan, parsed.escape, &options.args) {
         let image = base_image(store, &name, options, &progress).await;
         let image = image.map_err(|error| match error {
-            BaseError::Reference(problem) => BuildError::Line { file: file.clone(), line, problem },
+            BaseError::Reference(error) => at(line, format!("{name}: {error}")),
             BaseError::Pull(source) => BuildError::Base { file: file.clone(), line, image: name.clone(), source },
             BaseError::Store(source) => BuildError::Store(source),
         })?;
@@ -173,14 +165,14 @@ pub async fn build(store: &Store, options: &BuildOptions, progress: Progress) ->
 }
 
 enum BaseError {
-    Reference(String),
+    Reference(ReferenceError),
     Pull(Box<PullError>),
     Store(StoreError),
 }
 
 /// An image that is here, else one that is pulled.
 async fn base_image(store: &Store, name: &str, options: &BuildOptions, progress: &Progress) -> Result<Image, BaseError> {
-    let reference = Reference::parse(name).map_err(|error| BaseError::Reference(format!("{name}: {error}")))?;
+    let reference = Reference::parse(name).map_err(BaseError::Reference)?;
     if let Some(image) = store.get(&reference).map_err(BaseError::Store)? {
         return Ok(image);
     }
@@ -224,7 +216,7 @@ fn containerfile(options: &BuildOptions) -> PathBuf {
     }
 }
 
-/// The text of a file, which may be a link to anything: a context can be somebody else's.
+/// The text of a file, which may be a link to anything: a context can be another user's.
 fn read_text(path: &Path) -> Result<String, BuildError> {
     let read = || {
         let mut bytes = Vec::new();
@@ -243,7 +235,7 @@ fn read_ignore(file: &Path, context: &Path) -> Result<ignore::Ignore, BuildError
     for path in [beside("containerignore"), beside("dockerignore"), context.join(".containerignore"), context.join(".dockerignore")] {
         match read_text(&path) {
             Ok(text) => {
-                let unreadable = |problem: String| BuildError::Read { path, source: io::Error::other(problem) };
+                let unreadable = |problem: ignore::IgnoreError| BuildError::Read { path, source: io::Error::other(chain(&problem)) };
                 return ignore::Ignore::parse(&text).map_err(unreadable);
             }
             Err(BuildError::Read { source, .. }) if source.kind() == io::ErrorKind::NotFound => {}

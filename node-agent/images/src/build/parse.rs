@@ -2,7 +2,7 @@
 //!
 //! Spec: the Dockerfile reference. Of heredocs, `RUN <<EOF` and `COPY <<FILE DEST` are known; `RUN command <<EOF` goes to the shell as it is.
 
-use super::expand::split_words;
+use super::expand::{ExpandError, split_words};
 
 /// One instruction, not yet substituted.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -74,7 +74,50 @@ pub(crate) enum Command {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ParseError {
     pub(crate) line: usize,
-    pub(crate) problem: String,
+    pub(crate) problem: InstructionError,
+}
+
+/// What is wrong with a line, in Docker's words where it has some.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum InstructionError {
+    #[error(transparent)]
+    Words(#[from] ExpandError),
+    #[error("file with no instructions")]
+    EmptyFile,
+    #[error("no build stage in current context: the first instruction must be FROM")]
+    BeforeFrom,
+    #[error("invalid escape token {token:?}: it must be ` or \\")]
+    EscapeToken { token: String },
+    #[error("unterminated heredoc {name}")]
+    OpenHeredoc { name: String },
+    #[error("unknown instruction: {name}")]
+    Unknown { name: String },
+    #[error("ONBUILD is not supported: write its instruction into the file that builds on this image")]
+    Onbuild,
+    #[error("unknown flag: --{flag}")]
+    UnknownFlag { flag: String },
+    #[error("{name} --{flag} is not supported")]
+    UnsupportedFlag { name: String, flag: String },
+    #[error("RUN --network={network} is not supported: commands have the host's network")]
+    RunNetwork { network: String },
+    #[error("{name} requires at least one argument")]
+    NoArguments { name: String },
+    #[error("{name} requires exactly one argument: {what}")]
+    MissingArgument { name: String, what: &'static str },
+    #[error("{name} must have two arguments")]
+    MissingValue { name: String },
+    #[error("Syntax error - can't find = in {word:?}. Must be of the form: name=value")]
+    MissingEquals { word: String },
+    #[error("FROM requires either one or three arguments: FROM IMAGE [AS NAME]")]
+    FromArguments,
+    #[error("invalid name for build stage: {name:?}")]
+    StageName { name: String },
+    #[error("SHELL requires the arguments to be in JSON form")]
+    ShellForm,
+    #[error("{name} requires at least two arguments: {name} SOURCE... DESTINATION")]
+    CopyArguments { name: String },
+    #[error("{name} of an address is not supported: fetch {address} first")]
+    RemoteSource { name: String, address: String },
 }
 
 /// A parsed file.
@@ -94,7 +137,7 @@ pub(crate) fn parse(text: &str) -> Result<Containerfile, ParseError> {
     while at < lines.len() {
         let start = at;
         let Some(joined) = join(&lines, &mut at, escape) else { continue };
-        let mistake = |problem: String| ParseError { line: start + 1, problem };
+        let mistake = |problem: InstructionError| ParseError { line: start + 1, problem };
         let (name, rest) = joined.split_once(char::is_whitespace).unwrap_or((&joined, ""));
         let bodies = if matches!(name.to_ascii_uppercase().as_str(), "RUN" | "COPY" | "ADD") {
             heredocs(rest, &lines, &mut at).map_err(mistake)?
@@ -107,10 +150,8 @@ pub(crate) fn parse(text: &str) -> Result<Containerfile, ParseError> {
     let first = instructions.iter().find(|instruction| !matches!(instruction.kind, Kind::Arg(_)));
     match first {
         Some(Instruction { kind: Kind::From { .. }, .. }) => Ok(Containerfile { instructions, escape }),
-        Some(other) => {
-            Err(ParseError { line: other.line, problem: "no build stage in current context: the first instruction must be FROM".into() })
-        }
-        None => Err(ParseError { line: 1, problem: "file with no instructions".into() }),
+        Some(other) => Err(ParseError { line: other.line, problem: InstructionError::BeforeFrom }),
+        None => Err(ParseError { line: 1, problem: InstructionError::EmptyFile }),
     }
 }
 
@@ -122,7 +163,7 @@ fn escape_directive(text: &str) -> Result<char, ParseError> {
             return match value.trim() {
                 "\\" => Ok('\\'),
                 "`" => Ok('`'),
-                other => Err(ParseError { line: number + 1, problem: format!("invalid escape token {other:?}: it must be ` or \\") }),
+                other => Err(ParseError { line: number + 1, problem: InstructionError::EscapeToken { token: other.to_owned() } }),
             };
         }
     }
@@ -157,7 +198,7 @@ fn join(lines: &[&str], at: &mut usize, escape: char) -> Option<String> {
 }
 
 /// Reads the bodies of `<<NAME` and `<<-NAME` that stand as words in the instruction.
-fn heredocs(rest: &str, lines: &[&str], at: &mut usize) -> Result<Vec<Heredoc>, String> {
+fn heredocs(rest: &str, lines: &[&str], at: &mut usize) -> Result<Vec<Heredoc>, InstructionError> {
     let mut found = Vec::new();
     for word in rest.split_whitespace() {
         let Some(marker) = word.strip_prefix("<<").filter(|marker| !marker.starts_with('<')) else { continue };
@@ -168,7 +209,7 @@ fn heredocs(rest: &str, lines: &[&str], at: &mut usize) -> Result<Vec<Heredoc>, 
         }
         let mut body = String::new();
         loop {
-            let Some(line) = lines.get(*at) else { return Err(format!("unterminated heredoc {name}")) };
+            let Some(line) = lines.get(*at) else { return Err(InstructionError::OpenHeredoc { name: name.to_owned() }) };
             *at += 1;
             let line = if strip_tabs { line.trim_start_matches('\t') } else { line };
             if line == name {
@@ -182,9 +223,9 @@ fn heredocs(rest: &str, lines: &[&str], at: &mut usize) -> Result<Vec<Heredoc>, 
     Ok(found)
 }
 
-fn instruction(name: &str, rest: &str, heredocs: Vec<Heredoc>, escape: char) -> Result<Kind, String> {
-    let one = |what: &str| match rest.is_empty() {
-        true => Err(format!("{name} requires exactly one argument: {what}")),
+fn instruction(name: &str, rest: &str, heredocs: Vec<Heredoc>, escape: char) -> Result<Kind, InstructionError> {
+    let one = |what: &'static str| match rest.is_empty() {
+        true => Err(InstructionError::MissingArgument { name: name.to_owned(), what }),
         false => Ok(rest.to_owned()),
     };
     Ok(match name {
@@ -204,22 +245,22 @@ fn instruction(name: &str, rest: &str, heredocs: Vec<Heredoc>, escape: char) -> 
         "VOLUME" => Kind::Volume(list(name, rest, escape)?),
         "SHELL" => match command(rest) {
             Command::Exec(words) if !words.is_empty() => Kind::Shell(words),
-            _ => return Err("SHELL requires the arguments to be in JSON form".into()),
+            _ => return Err(InstructionError::ShellForm),
         },
         "HEALTHCHECK" => Kind::Ignored("HEALTHCHECK has no effect: Kubernetes asks pods by probes".into()),
         "MAINTAINER" => Kind::Ignored("MAINTAINER has no effect: use a LABEL".into()),
-        "ONBUILD" => return Err("ONBUILD is not supported: write its instruction into the file that builds on this image".into()),
-        other => return Err(format!("unknown instruction: {other}")),
+        "ONBUILD" => return Err(InstructionError::Onbuild),
+        other => return Err(InstructionError::Unknown { name: other.to_owned() }),
     })
 }
 
-fn from(rest: &str) -> Result<Kind, String> {
+fn from(rest: &str) -> Result<Kind, InstructionError> {
     let (flags, rest) = flags(rest);
     let mut platform = None;
     for (flag, value) in flags {
         match flag.as_str() {
             "platform" => platform = Some(value),
-            other => return Err(format!("unknown flag: --{other}")),
+            other => return Err(InstructionError::UnknownFlag { flag: other.to_owned() }),
         }
     }
     let words: Vec<&str> = rest.split_whitespace().collect();
@@ -229,26 +270,26 @@ fn from(rest: &str) -> Result<Kind, String> {
             let valid = name.starts_with(|c: char| c.is_ascii_alphabetic())
                 && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.'));
             if !valid {
-                return Err(format!("invalid name for build stage: {name:?}"));
+                return Err(InstructionError::StageName { name: (*name).to_owned() });
             }
             Ok(Kind::From { image: (*image).to_owned(), platform, name: Some(name.to_ascii_lowercase()) })
         }
-        _ => Err("FROM requires either one or three arguments: FROM IMAGE [AS NAME]".into()),
+        _ => Err(InstructionError::FromArguments),
     }
 }
 
-fn run(rest: &str, mut heredocs: Vec<Heredoc>) -> Result<Command, String> {
+fn run(rest: &str, mut heredocs: Vec<Heredoc>) -> Result<Command, InstructionError> {
     let (flags, command_text) = flags(rest);
     for (flag, value) in flags {
         match (flag.as_str(), value.as_str()) {
             ("network", "host" | "default") | ("security", "sandbox") => {}
-            ("network", other) => return Err(format!("RUN --network={other} is not supported: commands have the host's network")),
-            (other, _) => return Err(format!("RUN --{other} is not supported")),
+            ("network", other) => return Err(InstructionError::RunNetwork { network: other.to_owned() }),
+            (other, _) => return Err(InstructionError::UnsupportedFlag { name: "RUN".to_owned(), flag: other.to_owned() }),
         }
     }
     if heredocs.is_empty() {
         if command_text.is_empty() {
-            return Err("RUN requires at least one argument".into());
+            return Err(InstructionError::NoArguments { name: "RUN".to_owned() });
         }
         return Ok(command(command_text));
     }
@@ -263,7 +304,7 @@ fn run(rest: &str, mut heredocs: Vec<Heredoc>) -> Result<Command, String> {
     Ok(Command::Shell(script))
 }
 
-fn copy(name: &str, rest: &str, heredocs: Vec<Heredoc>, escape: char) -> Result<Copy, String> {
+fn copy(name: &str, rest: &str, heredocs: Vec<Heredoc>, escape: char) -> Result<Copy, InstructionError> {
     let (flags, rest) = flags(rest);
     let mut copy = Copy::default();
     for (flag, value) in flags {
@@ -273,7 +314,7 @@ fn copy(name: &str, rest: &str, heredocs: Vec<Heredoc>, escape: char) -> Result<
             ("chmod", _) => copy.chmod = Some(value),
             // Layers are always independent of each other here.
             ("link", _) => {}
-            (other, _) => return Err(format!("{name} --{other} is not supported")),
+            (other, _) => return Err(InstructionError::UnsupportedFlag { name: name.to_owned(), flag: other.to_owned() }),
         }
     }
     let mut words = match json_list(rest) {
@@ -291,10 +332,10 @@ fn copy(name: &str, rest: &str, heredocs: Vec<Heredoc>, escape: char) -> Result<
     copy.sources = words;
     copy.inline = heredocs;
     if copy.destination.is_empty() || (copy.sources.is_empty() && copy.inline.is_empty()) {
-        return Err(format!("{name} requires at least two arguments: {name} SOURCE... DESTINATION"));
+        return Err(InstructionError::CopyArguments { name: name.to_owned() });
     }
     if let Some(address) = copy.sources.iter().find(|source| source.contains("://") || source.starts_with("git@")) {
-        return Err(format!("{name} of an address is not supported: fetch {address} first"));
+        return Err(InstructionError::RemoteSource { name: name.to_owned(), address: address.clone() });
     }
     Ok(copy)
 }
@@ -320,35 +361,35 @@ fn json_list(rest: &str) -> Option<Vec<String>> {
     if rest.trim_start().starts_with('[') { serde_json::from_str(rest).ok() } else { None }
 }
 
-fn list(name: &str, rest: &str, escape: char) -> Result<Vec<String>, String> {
+fn list(name: &str, rest: &str, escape: char) -> Result<Vec<String>, InstructionError> {
     let words = match json_list(rest) {
         Some(words) => words,
         None => split_words(rest, escape)?,
     };
-    if words.is_empty() { Err(format!("{name} requires at least one argument")) } else { Ok(words) }
+    if words.is_empty() { Err(InstructionError::NoArguments { name: name.to_owned() }) } else { Ok(words) }
 }
 
 /// `KEY=VALUE ...`, or in the old form `KEY the whole rest`. Values stay quoted.
-fn pairs(name: &str, rest: &str, escape: char) -> Result<Vec<(String, String)>, String> {
+fn pairs(name: &str, rest: &str, escape: char) -> Result<Vec<(String, String)>, InstructionError> {
     let words = split_words(rest, escape)?;
-    let first = words.first().ok_or_else(|| format!("{name} requires at least one argument"))?;
+    let first = words.first().ok_or_else(|| InstructionError::NoArguments { name: name.to_owned() })?;
     if !first.contains('=') {
-        let (key, value) = rest.split_once(char::is_whitespace).ok_or_else(|| format!("{name} must have two arguments"))?;
+        let (key, value) = rest.split_once(char::is_whitespace).ok_or_else(|| InstructionError::MissingValue { name: name.to_owned() })?;
         return Ok(vec![(key.to_owned(), format!("\"{}\"", value.trim().replace('"', &format!("{escape}\""))))]);
     }
     words
         .into_iter()
         .map(|word| match word.split_once('=') {
             Some((key, value)) if !key.is_empty() => Ok((key.to_owned(), value.to_owned())),
-            _ => Err(format!("Syntax error - can't find = in {word:?}. Must be of the form: name=value")),
+            _ => Err(InstructionError::MissingEquals { word }),
         })
         .collect()
 }
 
-fn pairs_or_names(rest: &str, escape: char) -> Result<Vec<(String, Option<String>)>, String> {
+fn pairs_or_names(rest: &str, escape: char) -> Result<Vec<(String, Option<String>)>, InstructionError> {
     let words = split_words(rest, escape)?;
     if words.is_empty() {
-        return Err("ARG requires at least one argument".into());
+        return Err(InstructionError::NoArguments { name: "ARG".to_owned() });
     }
     Ok(words
         .into_iter()
@@ -428,9 +469,9 @@ mod tests {
             ("FROM a\nSHELL sh", 2, "SHELL requires the arguments to be in JSON form"),
             ("FROM a\nADD https://x/y /z", 2, "ADD of an address is not supported: fetch https://x/y first"),
         ] {
-            assert_eq!(parse(text), Err(ParseError { line, problem: problem.into() }), "{text}");
+            assert_eq!(parse(text).map_err(|error| (error.line, error.problem.to_string())), Err((line, problem.to_owned())), "{text}");
         }
-        assert!(parse("FROM a\nONBUILD RUN x").unwrap_err().problem.starts_with("ONBUILD is not supported"));
+        assert!(parse("FROM a\nONBUILD RUN x").unwrap_err().problem.to_string().starts_with("ONBUILD is not supported"));
     }
 
     proptest! {

@@ -2,9 +2,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::expand::expand;
-use super::parse::{Containerfile, Instruction, Kind, ParseError};
-use super::state::check_variable;
+use super::expand::{ExpandError, expand};
+use super::parse::{Containerfile, Instruction, Kind};
+use super::state::{StateError, check_variable};
 use crate::CONFIG_BYTES_MAX;
 use crate::platform::Platform;
 
@@ -37,26 +37,50 @@ pub(crate) struct Plan {
     pub(crate) global_args: BTreeMap<String, String>,
 }
 
+/// A mistake, and its line.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PlanError {
+    pub(crate) line: usize,
+    pub(crate) problem: StageError,
+}
+
+/// What is wrong with a FROM, the arguments before the first one, or the target.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum StageError {
+    #[error(transparent)]
+    Expand(#[from] ExpandError),
+    #[error(transparent)]
+    Argument(#[from] StateError),
+    #[error("the arguments have more than {} MiB", CONFIG_BYTES_MAX >> 20)]
+    ArgumentsTooLarge,
+    #[error("base name should not be blank")]
+    BlankBase,
+    #[error("cannot build for {wanted} here: commands run on {ours} only")]
+    ForeignPlatform { wanted: String, ours: String },
+    #[error("target stage {name:?} could not be found")]
+    UnknownTarget { name: String },
+}
+
 /// Splits a file into stages and finds those that `target` (a name or number; the last stage if `None`) needs.
-pub(crate) fn plan(file: &Containerfile, args: &BTreeMap<String, String>, target: Option<&str>) -> Result<Plan, ParseError> {
+pub(crate) fn plan(file: &Containerfile, args: &BTreeMap<String, String>, target: Option<&str>) -> Result<Plan, PlanError> {
     let mut global_args = platform_args();
     let mut stages: Vec<Stage> = Vec::new();
     let mut args_bytes = 0;
     for instruction in &file.instructions {
-        let mistake = |problem: String| ParseError { line: instruction.line, problem };
+        let mistake = |problem: StageError| PlanError { line: instruction.line, problem };
         let current = stages.last_mut();
         match (&instruction.kind, current) {
             (Kind::From { image, platform, name }, _) => {
                 let lookup = |key: &str| global_args.get(key).cloned();
-                let image = expand(image, file.escape, &lookup).map_err(mistake)?;
+                let image = expand(image, file.escape, &lookup).map_err(|error| mistake(error.into()))?;
                 if image.is_empty() {
-                    return Err(mistake("base name should not be blank".into()));
+                    return Err(mistake(StageError::BlankBase));
                 }
                 if let Some(platform) = platform {
-                    let wanted = expand(platform, file.escape, &lookup).map_err(mistake)?;
+                    let wanted = expand(platform, file.escape, &lookup).map_err(|error| mistake(error.into()))?;
                     let ours = Platform::of_this_machine().to_string();
                     if wanted != ours {
-                        return Err(mistake(format!("cannot build for {wanted} here: commands run on {ours} only")));
+                        return Err(mistake(StageError::ForeignPlatform { wanted, ours }));
                     }
                 }
                 let base = base(&image, &stages);
@@ -68,12 +92,16 @@ pub(crate) fn plan(file: &Containerfile, args: &BTreeMap<String, String>, target
             (Kind::Arg(pairs), None) => {
                 for (key, default) in pairs {
                     let lookup = |key: &str| global_args.get(key).cloned();
-                    let default = default.as_ref().map(|default| expand(default, file.escape, &lookup)).transpose().map_err(mistake)?;
+                    let default = default
+                        .as_ref()
+                        .map(|default| expand(default, file.escape, &lookup))
+                        .transpose()
+                        .map_err(|error| mistake(error.into()))?;
                     if let Some(value) = args.get(key).cloned().or(default) {
-                        check_variable(key, &value).map_err(mistake)?;
+                        check_variable(key, &value).map_err(|error| mistake(error.into()))?;
                         args_bytes += value.len();
                         if args_bytes as u64 > CONFIG_BYTES_MAX {
-                            return Err(mistake(format!("the arguments have more than {} MiB", CONFIG_BYTES_MAX >> 20)));
+                            return Err(mistake(StageError::ArgumentsTooLarge));
                         }
                         global_args.insert(key.clone(), value);
                     }
@@ -87,7 +115,7 @@ pub(crate) fn plan(file: &Containerfile, args: &BTreeMap<String, String>, target
     let target = match target {
         None => last,
         Some(name) => {
-            find(name, &stages).ok_or_else(|| ParseError { line: 1, problem: format!("target stage {name:?} could not be found") })?
+            find(name, &stages).ok_or_else(|| PlanError { line: 1, problem: StageError::UnknownTarget { name: name.to_owned() } })?
         }
     };
     let needed = needed(&stages, target);
@@ -149,7 +177,7 @@ mod tests {
     use super::super::parse::parse;
     use super::*;
 
-    fn check(text: &str, args: &[(&str, &str)], target: Option<&str>) -> Result<Plan, ParseError> {
+    fn check(text: &str, args: &[(&str, &str)], target: Option<&str>) -> Result<Plan, PlanError> {
         let args = args.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         plan(&parse(text).unwrap(), &args, target)
     }
@@ -172,10 +200,10 @@ mod tests {
         assert_eq!(check(FILE, &[("V", "7")], None).unwrap().stages[0].base, Base::Image("k.io/a:7".into()));
         let doubled: String = (1..30).map(|n| format!("ARG A{n}=$A{0}$A{0}\n", n - 1)).collect();
         let error = check(&format!("ARG A0=x\n{doubled}FROM a"), &[], None).unwrap_err();
-        assert_eq!((error.line, error.problem.contains("Linux hands no more")), (18, true), "{error:?}");
-        assert!(check("FROM $NONE", &[], None).unwrap_err().problem.contains("should not be blank"));
-        assert!(check("FROM --platform=plan9/mips a", &[], None).unwrap_err().problem.contains("plan9/mips"));
+        assert_eq!((error.line, error.problem.to_string().contains("Linux hands no more")), (18, true), "{error:?}");
+        assert!(check("FROM $NONE", &[], None).unwrap_err().problem.to_string().contains("should not be blank"));
+        assert!(check("FROM --platform=plan9/mips a", &[], None).unwrap_err().problem.to_string().contains("plan9/mips"));
         assert!(check("FROM --platform=$BUILDPLATFORM a", &[], None).is_ok());
-        assert_eq!(check(FILE, &[], Some("none")).unwrap_err().problem, "target stage \"none\" could not be found");
+        assert_eq!(check(FILE, &[], Some("none")).unwrap_err().problem.to_string(), "target stage \"none\" could not be found");
     }
 }

@@ -10,6 +10,17 @@ use crate::CONFIG_BYTES_MAX;
 use crate::image::Layer;
 use crate::platform::Platform;
 
+/// Why a value cannot go into the image's configuration.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum StateError {
+    #[error("the stage sets more than the {} MiB that an image's configuration may have", CONFIG_BYTES_MAX >> 20)]
+    ConfigTooLarge,
+    #[error("variable {key} has {bytes} bytes, and Linux hands no more than {} to a program", arguments::ONE_BYTES_MAX)]
+    VariableTooLarge { key: String, bytes: usize },
+    #[error("invalid containerPort: {port}")]
+    InvalidPort { port: String },
+}
+
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Arguments that every RUN sees if they are given, without an ARG.
 const PROXY_ARGS: &[&str] =
@@ -71,7 +82,7 @@ impl State {
 
     /// # Errors
     /// As [`Self::set_env`].
-    pub(crate) fn set_arg(&mut self, key: &str, value: String) -> Result<(), String> {
+    pub(crate) fn set_arg(&mut self, key: &str, value: String) -> Result<(), StateError> {
         check_variable(key, &value)?;
         self.grow(key, &value)?;
         self.args.insert(key.to_owned(), value);
@@ -79,10 +90,10 @@ impl State {
     }
 
     /// Counts what instructions set: values may be made of each other, and double with every line.
-    fn grow(&mut self, key: &str, value: &str) -> Result<(), String> {
+    fn grow(&mut self, key: &str, value: &str) -> Result<(), StateError> {
         self.set_bytes += key.len() + value.len();
         if self.set_bytes as u64 > CONFIG_BYTES_MAX {
-            return Err(format!("the stage sets more than the {} MiB that an image's configuration may have", CONFIG_BYTES_MAX >> 20));
+            return Err(StateError::ConfigTooLarge);
         }
         Ok(())
     }
@@ -106,7 +117,7 @@ impl State {
 
     /// # Errors
     /// The variable is longer than a program may have it, or the stage sets too much.
-    pub(crate) fn set_env(&mut self, key: &str, value: &str) -> Result<(), String> {
+    pub(crate) fn set_env(&mut self, key: &str, value: &str) -> Result<(), StateError> {
         check_variable(key, value)?;
         self.grow(key, value)?;
         let mut env = self.env();
@@ -177,19 +188,19 @@ impl State {
 
     /// # Errors
     /// The stage sets too much.
-    pub(crate) fn add_label(&mut self, key: &str, value: &str) -> Result<(), String> {
+    pub(crate) fn add_label(&mut self, key: &str, value: &str) -> Result<(), StateError> {
         self.grow(key, value)?;
         self.map("Labels").insert(key.to_owned(), value.into());
         Ok(())
     }
 
     /// `80` means `80/tcp`.
-    pub(crate) fn expose(&mut self, port: &str) -> Result<(), String> {
+    pub(crate) fn expose(&mut self, port: &str) -> Result<(), StateError> {
         let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
         let valid = number.split('-').all(|number| number.parse::<u16>().is_ok())
             && ["tcp", "udp", "sctp"].contains(&protocol.to_ascii_lowercase().as_str());
         if !valid {
-            return Err(format!("invalid containerPort: {port}"));
+            return Err(StateError::InvalidPort { port: port.to_owned() });
         }
         self.map("ExposedPorts").insert(format!("{number}/{}", protocol.to_ascii_lowercase()), json!({}));
         Ok(())
@@ -197,7 +208,7 @@ impl State {
 
     /// # Errors
     /// The stage sets too much.
-    pub(crate) fn add_volume(&mut self, path: &str) -> Result<(), String> {
+    pub(crate) fn add_volume(&mut self, path: &str) -> Result<(), StateError> {
         self.grow(path, "")?;
         self.map("Volumes").insert(path.to_owned(), json!({}));
         Ok(())
@@ -267,10 +278,10 @@ impl State {
 }
 
 /// Whether a program may have such a variable.
-pub(super) fn check_variable(key: &str, value: &str) -> Result<(), String> {
+pub(super) fn check_variable(key: &str, value: &str) -> Result<(), StateError> {
     let bytes = key.len() + 1 + value.len();
     match bytes > arguments::ONE_BYTES_MAX {
-        true => Err(format!("variable {key} has {bytes} bytes, and Linux hands no more than {} to a program", arguments::ONE_BYTES_MAX)),
+        true => Err(StateError::VariableTooLarge { key: key.to_owned(), bytes }),
         false => Ok(()),
     }
 }

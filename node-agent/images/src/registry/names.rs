@@ -12,7 +12,6 @@ use crate::store::{Store, descriptors};
 /// Why names could not be looked up or changed.
 #[derive(Debug, thiserror::Error)]
 pub enum NamesError {
-    /// The store's failure.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// Others that are needed for it are away: it is worth trying again.

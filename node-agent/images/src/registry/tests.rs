@@ -44,7 +44,7 @@ impl Client {
             request = request.header(*name, *value);
         }
         // In pieces, as it comes over a network.
-        let pieces: Vec<Result<Bytes, String>> = body.chunks(1000).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
+        let pieces: Vec<std::io::Result<Bytes>> = body.chunks(1000).map(|piece| Ok(Bytes::copy_from_slice(piece))).collect();
         let response = self.registry.handle(request.body(stream::iter(pieces)).unwrap()).await;
         let (parts, body) = response.into_parts();
         let body = match body {

@@ -88,7 +88,7 @@ impl Store {
         Ok(record)
     }
 
-    /// Notes what a name has become here, which somebody has just set or taken away, if a cluster's masters serve this store.
+    /// Notes what a name has become here, which a user has just set or taken away, if a cluster's masters serve this store.
     ///
     /// # Errors
     /// The file system refused.

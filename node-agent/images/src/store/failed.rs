@@ -9,7 +9,7 @@ use crate::gc::Collected;
 use crate::store::Store;
 
 impl Store {
-    /// Removes what an operation has written, but for what somebody else needs by now, and the layers that it unpacked. Its lease has to be gone.
+    /// Removes what an operation has written, but for what another operation needs by now, and the layers that it unpacked. Its lease has to be gone.
     ///
     /// # Errors
     /// The file system refused; the next collection removes the rest.
@@ -27,7 +27,7 @@ impl Store {
         self.gc_orphans(now).map(drop)
     }
 
-    /// Removes what nothing refers to, without being asked to. Where a cluster's masters serve this store, manifests without names stay: whoever
+    /// Removes what nothing refers to, without being asked to. Where a cluster's masters serve this store, manifests without names stay: a client that
     /// has pushed one may ask for it by its digest.
     ///
     /// # Errors
