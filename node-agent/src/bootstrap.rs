@@ -32,7 +32,6 @@ const WATCH_PAUSE: Duration = Duration::from_millis(200);
 /// What a node needs to join.
 #[derive(Clone)]
 pub struct Join {
-    /// Name of the node.
     pub node_name: String,
     /// Its addresses, for the serving certificate.
     pub addresses: Vec<IpAddr>,
@@ -54,19 +53,14 @@ pub enum BootstrapError {
     Client(#[from] Error),
     /// A file could not be read or written.
     #[error("cannot use {path}")]
-    File {
-        /// Which.
-        path: PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
+    File { path: PathBuf, source: std::io::Error },
     /// No certificate and no token.
     #[error("this node has no certificate in {0} yet: give it a join token")]
     NoToken(PathBuf),
     /// A request could not be made.
     #[error("cannot make a certificate signing request")]
     Request(#[from] rcgen::Error),
-    /// Somebody denied it.
+    /// An approver denied it.
     #[error("the certificate signing request was denied: {0}")]
     Denied(String),
     /// Nobody approved it in time.

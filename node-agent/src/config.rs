@@ -28,13 +28,12 @@ pub struct AgentConfig {
     pub client: Client,
     /// The certificate of the streaming port.
     pub serving: Arc<dyn ResolvesServerCert>,
-    /// The authority of the cluster, PEM: signs whoever may use the streaming port.
+    /// The authority of the cluster, PEM: signs the clients that may use the streaming port.
     pub cluster_ca_pem: Vec<u8>,
     /// Where the streaming server listens; `0.0.0.0:10250` by default.
     pub streaming_address: SocketAddr,
     /// Address of the cluster's DNS.
     pub cluster_dns: Ipv4Addr,
-    /// The cluster's domain.
     pub cluster_domain: String,
     /// The block of all pods.
     pub cluster_cidr: Cidr,
@@ -50,7 +49,6 @@ pub struct AgentConfig {
     pub memory_bytes: Option<i64>,
     /// The share of the disk this node offers; that of `data_dir`'s file system when unset.
     pub ephemeral_storage_bytes: Option<i64>,
-    /// Most pods.
     pub pods_max: i64,
     /// How images are fetched: mirrors (the masters), credentials, trust.
     pub registries: trierarch_images::RegistryOptions,

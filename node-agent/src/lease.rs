@@ -64,7 +64,7 @@ impl Lease {
         loop {
             tokio::select! {
                 _ = ticks.tick() => {}
-                // somebody waits for this; without a sender there is nothing to tell any more
+                // a stopping pod waits for this; without a sender there is nothing to tell any more
                 Ok(()) = applied.changed() => {}
             }
             let rules = *applied.borrow_and_update();

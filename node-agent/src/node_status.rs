@@ -26,7 +26,6 @@ const IMAGES_MAX: usize = 50;
 pub struct Machine {
     /// Processors, in thousandths.
     pub cpu_millis: i64,
-    /// Memory.
     pub memory_bytes: i64,
     /// The file system of the agent's data.
     pub disk_bytes: i64,
@@ -46,7 +45,6 @@ pub struct Machine {
     pub os_image: String,
 }
 
-/// Reads the machine's facts.
 pub fn read_machine(data_dir: &std::path::Path) -> Machine {
     let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default().trim().to_owned();
     let meminfo = text("/proc/meminfo");
@@ -229,7 +227,7 @@ fn shown_ready(node: &Node) -> Option<bool> {
     }
 }
 
-/// Writes the status at once, then whenever something changes here or somebody else has changed it, and every 5 minutes.
+/// Writes the status at once, then whenever something changes here or another client has changed it, and every 5 minutes.
 pub async fn keep_status(context: Arc<Context>) {
     let mut shown = context.nodes.changes();
     let mut network = context.network.clone();

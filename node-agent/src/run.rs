@@ -11,7 +11,7 @@ use nix::sys::stat::{Mode, umask};
 use tokio::sync::watch;
 use trierarch_client::Reflector;
 use trierarch_network::resolv::ResolvFile;
-use trierarch_network::{DnsConfig, DnsServer, PodNetwork, PodNetworkConfig, ServiceRules, ServiceRulesConfig};
+use trierarch_network::{DnsConfig, DnsServer, PodNetwork, PodNetworkConfig, PodNetworkError, ServiceRules, ServiceRulesConfig};
 use trierarch_runtime::{Runtime, RuntimeConfig, RuntimeEvent};
 
 use crate::config::AgentConfig;
@@ -31,12 +31,7 @@ use crate::{data_dir, feeders, node_status};
 pub enum AgentError {
     /// A directory of the agent could not be made.
     #[error("cannot prepare {path}")]
-    Directory {
-        /// Which.
-        path: std::path::PathBuf,
-        /// Why.
-        source: std::io::Error,
-    },
+    Directory { path: std::path::PathBuf, source: std::io::Error },
     /// The container runtime could not start.
     #[error("cannot start the container runtime")]
     Runtime(#[source] trierarch_runtime::Error),
@@ -45,12 +40,7 @@ pub enum AgentError {
     Images(#[source] trierarch_images::StoreError),
     /// The streaming port could not be opened.
     #[error("cannot serve {address}")]
-    Streaming {
-        /// Where.
-        address: std::net::SocketAddr,
-        /// Why.
-        source: std::io::Error,
-    },
+    Streaming { address: std::net::SocketAddr, source: std::io::Error },
     /// TLS of the streaming port.
     #[error("cannot use the certificates of the streaming port")]
     Tls(#[source] rustls::Error),
@@ -63,7 +53,7 @@ pub enum AgentError {
 pub async fn run(config: AgentConfig, shutdown: impl Future<Output = ()>) -> Result<(), AgentError> {
     // Another part of the process may have chosen the provider already; it is the same one.
     let _ = rustls::crypto::ring::default_provider().install_default();
-    // What pods see of the node's directories has the modes that Kubernetes names, whoever started the agent.
+    // What pods see of the node's directories has the modes that Kubernetes names, whatever umask the agent was started with.
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
     data_dir::prepare(&config.data_dir)?;
     let memory = config.data_dir.join("memory");
@@ -216,7 +206,7 @@ async fn node(context: Arc<Context>, network_up: watch::Sender<Option<Arc<PodNet
                     network_up.send_replace(Some(Arc::clone(&opened)));
                     network = Some(opened);
                 }
-                Err(error) => tracing::error!(node = config.node_name, error, "Could not bring the pod network up"),
+                Err(error) => tracing::error!(node = config.node_name, %error, "Could not bring the pod network up"),
             }
         }
         let peers = feeders::peers(&nodes.objects(), &config.node_name);
@@ -237,7 +227,7 @@ async fn node(context: Arc<Context>, network_up: watch::Sender<Option<Arc<PodNet
     drop((lease, status, rules));
 }
 
-async fn open_network(context: &Context, pod_cidr: trierarch_network::Cidr) -> Result<Arc<PodNetwork>, String> {
+async fn open_network(context: &Context, pod_cidr: trierarch_network::Cidr) -> Result<Arc<PodNetwork>, PodNetworkError> {
     let config = &context.config;
     let network = PodNetwork::open(PodNetworkConfig {
         node_ip: config.node_ip,
@@ -247,17 +237,16 @@ async fn open_network(context: &Context, pod_cidr: trierarch_network::Cidr) -> R
         always_tunnel: false,
         state_dir: config.data_dir.join("network"),
     })
-    .await
-    .map_err(|e| e.to_string())?;
+    .await?;
     let wanted: BTreeSet<String> = context.runtime.list_sandboxes().into_iter().filter(|s| s.netns_path.is_some()).map(|s| s.id).collect();
-    let lost = network.reconcile(&wanted).await.map_err(|e| e.to_string())?;
+    let lost = network.reconcile(&wanted).await?;
     for id in lost {
         tracing::warn!(sandbox = id, "A pod of an earlier agent has no network any more");
     }
     Ok(Arc::new(network))
 }
 
-/// Keeps rules and names in line with Services and their endpoints. Tells which revision of EndpointSlices the rules follow when somebody
+/// Keeps rules and names in line with Services and their endpoints. Tells which revision of EndpointSlices the rules follow when a stopping pod
 /// may wait for that.
 async fn service_rules(context: Arc<Context>, applications: watch::Sender<Option<u64>>) {
     let (config, slices) = (&context.config, &context.slices);

@@ -1,5 +1,5 @@
 //! Threads for work that waits for others: for a container's end, for a client that reads. The runtime's shared threads are a few hundred, and
-//! everything else on the node needs them: whoever may keep one for as long as he likes gets one of his own.
+//! everything else on the node needs them: work that may block without a limit gets a thread of its own.
 
 use std::io;
 use std::thread;
@@ -9,19 +9,28 @@ use tokio::sync::oneshot;
 /// Little of it is ever touched.
 const STACK_BYTES: usize = 512 << 10;
 
+/// Why work on its own thread has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum ThreadError {
+    #[error("no thread could be started: {0}")]
+    Spawn(#[source] io::Error),
+    #[error("the work ended early")]
+    EndedEarly,
+}
+
 /// Starts the work at once, and gives what comes of it.
 ///
 /// # Errors
 /// (Of the future:) no thread could be started, or the work ended early.
-pub fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = Result<T, String>> + Send {
+pub fn run<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> impl Future<Output = Result<T, ThreadError>> + Send {
     let (done, outcome) = oneshot::channel();
     let started = spawn(move || {
         // Refused when nobody waits any more.
         let _ = done.send(work());
     });
     async move {
-        started.map_err(|error| format!("no thread could be started: {error}"))?;
-        outcome.await.map_err(|_closed| "the work ended early".to_owned())
+        started.map_err(ThreadError::Spawn)?;
+        outcome.await.map_err(|_closed| ThreadError::EndedEarly)
     }
 }
 
@@ -56,6 +65,6 @@ mod tests {
         assert_eq!(tokio::task::spawn_blocking(|| 7).await.unwrap(), 7, "the shared threads are free");
         drop(sender);
         let outcomes = futures::future::join_all(waiting).await;
-        assert!(outcomes.into_iter().enumerate().all(|(number, outcome)| outcome == Ok(Some(number))));
+        assert!(outcomes.into_iter().enumerate().all(|(number, outcome)| outcome.unwrap() == Some(number)));
     }
 }

@@ -16,7 +16,6 @@ use super::worker::PodWorker;
 /// One message per burst of changes plus one per container exit; a full mailbox only delays, since the next tick looks at everything.
 const MAILBOX: usize = 1024;
 
-/// The kubelet.
 pub struct Kubelet {
     context: Arc<Context>,
     pods: Reflector<Pod>,

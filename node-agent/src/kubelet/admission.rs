@@ -1,4 +1,4 @@
-//! Whether the node takes a pod that was bound to it: whoever sets `spec.nodeName` himself asks no scheduler. Refusals are worded as the
+//! Whether the node takes a pod that was bound to it: a client that sets `spec.nodeName` itself asks no scheduler. Refusals are worded as the
 //! kubelet words them, the first reason decides (`Spec:` Kubernetes "Assigning Pods to Nodes", nodeName).
 
 use k8s_openapi::api::core::v1::{ContainerPort, Node, NodeSelectorRequirement, NodeSelectorTerm, Pod, PodSpec, Taint, Toleration};

@@ -19,23 +19,17 @@ const PATH_BYTES_MAX: usize = 4095;
 /// What an image says about running it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImageDefaults {
-    /// `Entrypoint`.
     pub entrypoint: Vec<String>,
-    /// `Cmd`.
     pub cmd: Vec<String>,
     /// `Env`, as `NAME=value`.
     pub env: Vec<String>,
-    /// `WorkingDir`.
     pub working_dir: String,
-    /// `User`.
     pub user: String,
-    /// `StopSignal`.
     pub stop_signal: Option<String>,
 }
 
 /// Everything a container is made from.
 pub struct Input<'a> {
-    /// The pod.
     pub pod: &'a Pod,
     /// One of its containers.
     pub container: &'a Container,
@@ -60,7 +54,7 @@ pub struct Input<'a> {
     /// Where local seccomp profiles are.
     pub seccomp_dir: &'a Path,
     /// Resolves names in the image's `/etc/passwd` and `/etc/group`.
-    pub resolve_user: &'a dyn Fn(&str) -> Result<User, String>,
+    pub resolve_user: &'a dyn Fn(&str) -> trierarch_runtime::Result<User>,
 }
 
 /// The container, ready for the runtime.
@@ -177,8 +171,8 @@ fn user(input: &Input<'_>, own: &SecurityContext, shared: &PodSecurityContext) -
         }
     }
     let mut user = match wanted {
-        Some(uid) => (input.resolve_user)(&uid.to_string()).map_err(ConfigError)?,
-        None => (input.resolve_user)(image_user).map_err(ConfigError)?,
+        Some(uid) => (input.resolve_user)(&uid.to_string()).map_err(|error| ConfigError(error.to_string()))?,
+        None => (input.resolve_user)(image_user).map_err(|error| ConfigError(error.to_string()))?,
     };
     if let Some(group) = group {
         user.gid = id(group)?;

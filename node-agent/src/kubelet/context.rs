@@ -34,7 +34,6 @@ pub struct Context {
     pub config: AgentConfig,
     /// Containers.
     pub runtime: Arc<Runtime>,
-    /// Images.
     pub images: ImageManager,
     /// Events for users.
     pub events: Recorder,
@@ -59,7 +58,6 @@ pub struct Context {
 }
 
 impl Context {
-    /// The API client.
     pub fn client(&self) -> &Client {
         &self.config.client
     }
@@ -70,7 +68,6 @@ impl Context {
         crate::feeders::is_endpoint(&self.slices.objects(), namespace, uid)
     }
 
-    /// A pod's directory.
     pub fn pod_dir(&self, uid: &str) -> PathBuf {
         self.config.data_dir.join("pods").join(uid)
     }
@@ -105,9 +102,7 @@ impl Context {
 
 /// A local copy of one referenced object.
 pub enum Followed {
-    /// Of a ConfigMap.
     ConfigMap(Reflector<ConfigMap>),
-    /// Of a Secret.
     Secret(Reflector<Secret>),
 }
 
@@ -179,6 +174,15 @@ pub struct PodSources {
     pub tokens: Mutex<BTreeMap<TokenRequest, Token>>,
 }
 
+/// Why a service account token was not issued.
+#[derive(Debug, thiserror::Error)]
+pub enum TokenError {
+    #[error("failed to fetch token: {0}")]
+    Request(#[source] trierarch_client::Error),
+    #[error("failed to fetch token: the answer holds none")]
+    EmptyAnswer,
+}
+
 impl PodSources {
     /// Follows everything the pod refers to; keeps what `old` follows already. [`Self::ready`] waits for the first copies.
     pub fn of(context: &Context, pod: &Pod, old: &PodSources) -> Self {
@@ -231,7 +235,7 @@ impl PodSources {
     ///
     /// # Errors
     /// The API server refuses or does not answer.
-    pub async fn renew_tokens(&self, context: &Context, pod: &Pod) -> Result<Option<Timestamp>, String> {
+    pub async fn renew_tokens(&self, context: &Context, pod: &Pod) -> Result<Option<Timestamp>, TokenError> {
         let Some(spec) = &pod.spec else { return Ok(None) };
         let mut next: Option<Timestamp> = None;
         for wanted in token_requests(spec) {
@@ -251,13 +255,12 @@ impl PodSources {
         Ok(next)
     }
 
-    /// The tokens' values.
     pub fn token_values(&self) -> BTreeMap<TokenRequest, String> {
         self.tokens.lock().iter().map(|(wanted, token)| (wanted.clone(), token.value.clone())).collect()
     }
 }
 
-async fn request_token(context: &Context, pod: &Pod, wanted: &TokenRequest, now: Timestamp) -> Result<Token, String> {
+async fn request_token(context: &Context, pod: &Pod, wanted: &TokenRequest, now: Timestamp) -> Result<Token, TokenError> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let account = pod.spec.as_ref().and_then(|s| s.service_account_name.as_deref()).filter(|n| !n.is_empty()).unwrap_or("default");
     let audiences: Vec<&str> = if wanted.audience.is_empty() { vec![] } else { vec![&wanted.audience] };
@@ -267,8 +270,8 @@ async fn request_token(context: &Context, pod: &Pod, wanted: &TokenRequest, now:
             "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": pod.metadata.name, "uid": pod.metadata.uid}},
     });
     let path = format!("/api/v1/namespaces/{namespace}/serviceaccounts/{account}/token");
-    let answer: Value = context.client().create(&path, &body).await.map_err(|e| format!("failed to fetch token: {e}"))?;
-    let value = answer["status"]["token"].as_str().ok_or("failed to fetch token: the answer holds none")?.to_owned();
+    let answer: Value = context.client().create(&path, &body).await.map_err(TokenError::Request)?;
+    let value = answer["status"]["token"].as_str().ok_or(TokenError::EmptyAnswer)?.to_owned();
     let expires: Option<Timestamp> = answer["status"]["expirationTimestamp"].as_str().and_then(|t| t.parse().ok());
     let life = expires.map_or(SignedDuration::from_secs(wanted.expiration_seconds), |e| e.duration_since(now));
     // Replaced after four fifths of its life, and at least daily.

@@ -18,18 +18,29 @@ pub struct NodeFacts {
     pub allocatable: ResourceList,
 }
 
+/// A selector that the downward API does not offer.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DownwardError {
+    #[error("fieldPath {path:?} does not support subscript")]
+    Subscript { path: String },
+    #[error("unsupported fieldPath: {path}")]
+    Field { path: String },
+    #[error("unsupported container resource : {name}")]
+    Resource { name: String },
+}
+
 /// The value of a `fieldRef`.
 ///
 /// # Errors
 /// A path that Kubernetes does not offer.
-pub fn field(pod: &Pod, selector: &ObjectFieldSelector, facts: &NodeFacts) -> Result<String, String> {
+pub fn field(pod: &Pod, selector: &ObjectFieldSelector, facts: &NodeFacts) -> Result<String, DownwardError> {
     let meta = &pod.metadata;
     let path = selector.field_path.as_str();
     if let Some((map, key)) = subscript(path) {
         let map = match map {
             "metadata.labels" => meta.labels.as_ref(),
             "metadata.annotations" => meta.annotations.as_ref(),
-            _ => return Err(format!("fieldPath {path:?} does not support subscript")),
+            _ => return Err(DownwardError::Subscript { path: path.to_owned() }),
         };
         return Ok(map.and_then(|m| m.get(key)).cloned().unwrap_or_default());
     }
@@ -46,7 +57,7 @@ pub fn field(pod: &Pod, selector: &ObjectFieldSelector, facts: &NodeFacts) -> Re
         "status.hostIPs" => facts.host_ips.join(","),
         "status.podIP" => facts.pod_ips.first().cloned().unwrap_or_default(),
         "status.podIPs" => facts.pod_ips.join(","),
-        _ => return Err(format!("unsupported fieldPath: {path}")),
+        _ => return Err(DownwardError::Field { path: path.to_owned() }),
     })
 }
 
@@ -59,7 +70,7 @@ fn subscript(path: &str) -> Option<(&str, &str)> {
 ///
 /// # Errors
 /// A resource that the downward API does not offer.
-pub fn resource(container: &Container, selector: &ResourceFieldSelector, facts: &NodeFacts) -> Result<String, String> {
+pub fn resource(container: &Container, selector: &ResourceFieldSelector, facts: &NodeFacts) -> Result<String, DownwardError> {
     let zero = Quantity("0".to_owned());
     let limits = container.resources.as_ref().and_then(|r| r.limits.as_ref());
     let requests = container.resources.as_ref().and_then(|r| r.requests.as_ref());
@@ -69,7 +80,7 @@ pub fn resource(container: &Container, selector: &ResourceFieldSelector, facts: 
     } else if let Some(resource) = name.strip_prefix("requests.") {
         requests.and_then(|r| r.get(resource)).or_else(|| limits.and_then(|l| l.get(resource)))
     } else {
-        return Err(format!("unsupported container resource : {name}"));
+        return Err(DownwardError::Resource { name: name.to_owned() });
     };
     let divisor = selector.divisor.as_ref().unwrap_or(&zero);
     Ok(quantity::divided(value.unwrap_or(&zero), divisor).to_string())

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::Read;
+use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,13 +12,13 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod, Secret};
 use trierarch_network::apply::HostPort;
 use trierarch_network::resolv::{DnsOverrides, DnsPolicy, PodDns, resolv_conf};
-use trierarch_network::{NetnsRef, PodAttachment, Protocol};
+use trierarch_network::{NetnsRef, PodAttachment, PodNetworkError, Protocol};
 use trierarch_runtime::spec::RootfsSpec;
 use trierarch_runtime::{ContainerState, ContainerStatus, SandboxState, private, trees};
 
 use super::container_spec::{self, ImageDefaults};
 use super::context::{Context, PodSources};
-use super::env::{EnvInput, Variables, environment};
+use super::env::{EnvFileError, EnvInput, Variables, environment};
 use super::handler;
 use super::hosts::{hosts_file, pod_name};
 use super::observed::{Attempt, Finished, SandboxRecord, Waiting};
@@ -40,9 +40,62 @@ const LOG_MESSAGE_LINES_MAX: usize = 80;
 /// How soon a missing reference is looked for again.
 const RETRY: SignedDuration = SignedDuration::from_secs(2);
 
+/// The step that failed in making, changing or removing a pod's parts. The worker retries.
+#[derive(Debug, thiserror::Error)]
+pub enum EffectError {
+    #[error(transparent)]
+    Join(tokio::task::JoinError),
+    #[error(transparent)]
+    Thread(threads::ThreadError),
+    #[error("cannot create {path}: {source}")]
+    CreateLogDir { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    CreateSandbox(trierarch_runtime::Error),
+    #[error("network is not ready: the node has no pod CIDR")]
+    NetworkNotReady,
+    #[error("the sandbox has no network namespace")]
+    NoNetworkNamespace,
+    #[error("failed to setup network for sandbox {sandbox:?}: {source}")]
+    AttachNetwork { sandbox: String, source: PodNetworkError },
+    /// A sandbox got no network, and could not be removed either.
+    #[error("{source} (and clean-up failed: {clean_up})")]
+    RollBack { source: Box<EffectError>, clean_up: Box<EffectError> },
+    #[error("cannot write the pod's files in {path}: {source}")]
+    WritePodFiles { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Resize(trierarch_runtime::Error),
+    #[error(transparent)]
+    StopContainer(trierarch_runtime::Error),
+    #[error(transparent)]
+    RemoveContainer(trierarch_runtime::Error),
+    #[error(transparent)]
+    RemoveMessageFile(io::Error),
+    #[error("{}", trierarch_images::chain(.0))]
+    UnpinImage(#[source] trierarch_images::StoreError),
+    #[error(transparent)]
+    DetachNetwork(PodNetworkError),
+    #[error(transparent)]
+    StopSandbox(trierarch_runtime::Error),
+    #[error(transparent)]
+    RemoveSandbox(trierarch_runtime::Error),
+    #[error(transparent)]
+    TearDownVolumes(io::Error),
+    #[error("cannot remove {path}: {source}")]
+    RemoveDir { path: PathBuf, source: io::Error },
+}
+
+/// Why a lifecycle hook did not succeed.
+#[derive(Debug, thiserror::Error)]
+pub enum HookError {
+    #[error("{output}")]
+    Failed { output: String },
+    #[error("{reason}")]
+    NotRun { reason: String },
+}
+
 /// Runs blocking work off the actors' thread.
-pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, String> {
-    tokio::task::spawn_blocking(work).await.map_err(|e| e.to_string())
+pub async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, EffectError> {
+    tokio::task::spawn_blocking(work).await.map_err(EffectError::Join)
 }
 
 fn uid(pod: &Pod) -> String {
@@ -60,8 +113,8 @@ fn fresh_version() -> String {
 pub async fn set_up_volumes(context: &Arc<Context>, pod: &Arc<Pod>, old: Arc<PodSources>) -> Result<Arc<PodSources>, Vec<String>> {
     let sources = Arc::new(PodSources::of(context, pod, &old));
     let ((), renewed) = futures::future::join(sources.ready(context), sources.renew_tokens(context, pod)).await;
-    if let Err(message) = renewed {
-        return Err(vec![format!("MountVolume.SetUp failed for volume \"kube-api-access\" : {message}")]);
+    if let Err(error) = renewed {
+        return Err(vec![format!("MountVolume.SetUp failed for volume \"kube-api-access\" : {error}")]);
     }
     write_volumes(context, pod, &sources, true).await.map(|_| sources)
 }
@@ -85,14 +138,14 @@ pub async fn write_volumes(context: &Arc<Context>, pod: &Arc<Pod>, sources: &Arc
         })
     })
     .await
-    .map_err(|e| vec![e])?
+    .map_err(|e| vec![e.to_string()])?
 }
 
 /// Makes namespaces, cgroup and network.
 ///
 /// # Errors
 /// Worded for the event; nothing is left behind.
-pub async fn create_sandbox(context: &Arc<Context>, pod: &Arc<Pod>, attempt: u32) -> Result<SandboxRecord, String> {
+pub async fn create_sandbox(context: &Arc<Context>, pod: &Arc<Pod>, attempt: u32) -> Result<SandboxRecord, EffectError> {
     let id = format!("{}.{attempt}", uid(pod));
     let log_dir = context.log_dir(pod);
     let spec = container_spec::sandbox(pod, id.clone(), log_dir.clone(), &context.config.cluster_domain, POD_PIDS_MAX);
@@ -101,14 +154,14 @@ pub async fn create_sandbox(context: &Arc<Context>, pod: &Arc<Pod>, attempt: u32
     let sandbox_id = id.clone();
     let turn = context.turns.acquire().await;
     let status = blocking(move || {
-        fs::create_dir_all(&log_dir).map_err(|e| format!("cannot create {}: {e}", log_dir.display()))?;
+        fs::create_dir_all(&log_dir).map_err(|source| EffectError::CreateLogDir { path: log_dir, source })?;
         if let Ok(present) = runtime.sandbox(&sandbox_id) {
             if present.state == SandboxState::Ready {
                 return Ok(present);
             }
-            runtime.remove_sandbox(&sandbox_id).map_err(|e| e.to_string())?;
+            runtime.remove_sandbox(&sandbox_id).map_err(EffectError::RemoveSandbox)?;
         }
-        runtime.create_sandbox(spec).map_err(|e| e.to_string())
+        runtime.create_sandbox(spec).map_err(EffectError::CreateSandbox)
     })
     .await??;
     drop(turn);
@@ -117,12 +170,12 @@ pub async fn create_sandbox(context: &Arc<Context>, pod: &Arc<Pod>, attempt: u32
     } else {
         match attach(context, pod, &id, status.netns_path).await {
             Ok(ip) => vec![ip],
-            Err(message) => {
+            Err(error) => {
                 let runtime = Arc::clone(&context.runtime);
-                let cleaned = blocking(move || runtime.remove_sandbox(&id).map_err(|e| e.to_string())).await.and_then(|r| r);
+                let cleaned = blocking(move || runtime.remove_sandbox(&id).map_err(EffectError::RemoveSandbox)).await.and_then(|r| r);
                 return Err(match cleaned {
-                    Ok(()) => message,
-                    Err(also) => format!("{message} (and clean-up failed: {also})"),
+                    Ok(()) => error,
+                    Err(also) => EffectError::RollBack { source: Box::new(error), clean_up: Box::new(also) },
                 });
             }
         }
@@ -131,21 +184,21 @@ pub async fn create_sandbox(context: &Arc<Context>, pod: &Arc<Pod>, attempt: u32
     Ok(SandboxRecord { id, ips, ready: true, created_at: Some(clock::now()) })
 }
 
-async fn attach(context: &Context, pod: &Pod, id: &str, netns: Option<PathBuf>) -> Result<String, String> {
+async fn attach(context: &Context, pod: &Pod, id: &str, netns: Option<PathBuf>) -> Result<String, EffectError> {
     let mut ready = context.network.clone();
     let wait = tokio::time::timeout(Duration::from_secs(30), ready.wait_for(Option::is_some)).await;
     let network = match wait {
         Ok(Ok(network)) => network.clone(),
         _ => None,
     }
-    .ok_or("network is not ready: the node has no pod CIDR")?;
-    let netns = netns.ok_or("the sandbox has no network namespace")?;
+    .ok_or(EffectError::NetworkNotReady)?;
+    let netns = netns.ok_or(EffectError::NoNetworkNamespace)?;
     let attachment = PodAttachment { id: id.to_owned(), netns: NetnsRef::Path(netns), host_ports: host_ports(pod) };
     network
         .attach(&attachment)
         .await
         .map(|address| address.ip.to_string())
-        .map_err(|e| format!("failed to setup network for sandbox {id:?}: {e}"))
+        .map_err(|source| EffectError::AttachNetwork { sandbox: id.to_owned(), source })
 }
 
 fn host_ports(pod: &Pod) -> Vec<HostPort> {
@@ -167,7 +220,7 @@ fn host_ports(pod: &Pod) -> Vec<HostPort> {
 }
 
 /// Writes the pod's `hosts` and `resolv.conf`.
-async fn write_pod_files(context: &Arc<Context>, pod: &Arc<Pod>, ips: &[String]) -> Result<(), String> {
+async fn write_pod_files(context: &Arc<Context>, pod: &Arc<Pod>, ips: &[String]) -> Result<(), EffectError> {
     let (context, pod, ips) = (Arc::clone(context), Arc::clone(pod), ips.to_vec());
     blocking(move || {
         let dir = context.pod_dir(&uid(&pod));
@@ -189,7 +242,7 @@ async fn write_pod_files(context: &Arc<Context>, pod: &Arc<Pod>, ips: &[String])
             cluster_dns: &context.config.cluster_dns.to_string(),
             host: &context.node_resolver.current(),
         });
-        let write = || -> std::io::Result<()> {
+        let write = || -> io::Result<()> {
             fs::create_dir_all(&dir)?;
             let hosts = hosts_file(&pod, &name, &ips, node_hosts.as_deref());
             for (file, text) in [("etc-hosts", hosts), ("resolv.conf", resolv), ("hostname", format!("{}\n", name.node_name))] {
@@ -197,7 +250,7 @@ async fn write_pod_files(context: &Arc<Context>, pod: &Arc<Pod>, ips: &[String])
             }
             Ok(())
         };
-        write().map_err(|e| format!("cannot write the pod's files in {}: {e}", dir.display()))
+        write().map_err(|source| EffectError::WritePodFiles { path: dir, source })
     })
     .await?
 }
@@ -250,7 +303,7 @@ pub async fn start_container(
         })
         .await
     };
-    let mut made = match made.and_then_ok() {
+    let mut made = match made.unwrap_or_else(|error| Err(waiting("CreateContainerError", error.to_string(), RETRY))) {
         Ok(made) => made,
         Err(problem) => {
             context.events.pod(pod, Some(name), true, "Failed", format!("Error: {}", problem.message));
@@ -281,30 +334,16 @@ pub async fn start_container(
             });
             return Started::Failed(Box::new(made), Waiting { reason: "RunContainerError".to_owned(), message, retry_at: None });
         }
-        Err(message) => return Started::No(waiting("RunContainerError", message, RETRY)),
+        Err(error) => return Started::No(waiting("RunContainerError", error.to_string(), RETRY)),
     }
     if let Some(hook) = container.lifecycle.as_ref().and_then(|l| l.post_start.as_ref())
-        && let Err(message) = run_hook(context, pod, &container, &made.id, hook, sandbox, None).await
+        && let Err(error) = run_hook(context, pod, &container, &made.id, hook, sandbox, None).await
     {
         context.events.pod(pod, Some(name), true, "FailedPostStartHook", "PostStartHook failed");
-        tracing::info!(container = name, error = message, "Ended a container whose postStart hook failed");
+        tracing::info!(container = name, %error, "Ended a container whose postStart hook failed");
         kill(context, pod, name, &made.id, 30, "FailedPostStartHook", sandbox).await;
     }
     Started::Yes(Box::new(made))
-}
-
-/// Flattens a join error into a waiting state.
-trait AndThenOk<T> {
-    fn and_then_ok(self) -> Result<T, Waiting>;
-}
-
-impl<T> AndThenOk<T> for Result<Result<T, Waiting>, String> {
-    fn and_then_ok(self) -> Result<T, Waiting> {
-        match self {
-            Ok(inner) => inner,
-            Err(message) => Err(waiting("CreateContainerError", message, RETRY)),
-        }
-    }
 }
 
 /// What a further run of a container is made with.
@@ -320,7 +359,7 @@ struct Making<'a> {
 fn create(context: &Context, pod: &Pod, container: &Container, making: &Making<'_>) -> Result<Attempt, Waiting> {
     make(context, pod, container, making).inspect_err(|_problem| {
         if let Err(error) = remove_files(context, pod, &container.name, &making.id) {
-            tracing::warn!(container = container.name, error, "Could not remove what was made for a container");
+            tracing::warn!(container = container.name, %error, "Could not remove what was made for a container");
         }
     })
 }
@@ -336,12 +375,12 @@ fn make(context: &Context, pod: &Pod, container: &Container, making: &Making<'_>
         pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).map(|v| (v.name.clone(), dirs.path(v))).collect();
     let facts = context.facts(sandbox.ips.clone());
     let read_file = |volume: &str, path: &str| {
-        let base = paths.get(volume).ok_or_else(|| format!("cannot find the volume {volume:?} referenced by FileKeyRef"))?;
+        let base = paths.get(volume).ok_or_else(|| EnvFileError::FindVolume { volume: volume.to_owned() })?;
         // A container may have put anything there: a link out of the volume, a pipe, a file without end.
-        let bytes =
-            trees::read_file(base, Path::new(path), ENV_FILE_BYTES_MAX + 1).map_err(|e| format!("cannot read env file {path:?}: {e}"))?;
+        let bytes = trees::read_file(base, Path::new(path), ENV_FILE_BYTES_MAX + 1)
+            .map_err(|source| EnvFileError::Read { path: path.to_owned(), source })?;
         match bytes.len() > ENV_FILE_BYTES_MAX {
-            true => Err(format!("env file {path:?} has more than {} MiB", ENV_FILE_BYTES_MAX >> 20)),
+            true => Err(EnvFileError::TooLarge { path: path.to_owned(), bytes_max: ENV_FILE_BYTES_MAX }),
             false => Ok(bytes),
         }
     };
@@ -380,7 +419,7 @@ fn make(context: &Context, pod: &Pod, container: &Container, making: &Making<'_>
     let pod_dir = context.pod_dir(&pod_uid);
     let own_dir = pod_dir.join("containers").join(&container.name);
     let message_file = own_dir.join(&id);
-    let prepare = || -> std::io::Result<()> {
+    let prepare = || -> io::Result<()> {
         fs::create_dir_all(&own_dir)?;
         fs::create_dir_all(&writable)?;
         fs::write(&message_file, b"")?;
@@ -415,7 +454,7 @@ fn make(context: &Context, pod: &Pod, container: &Container, making: &Making<'_>
         processes_of,
         node_memory_bytes: context.memory_bytes(),
         seccomp_dir: &context.config.data_dir.join("seccomp"),
-        resolve_user: &|user| trierarch_runtime::users::resolve(&user_rootfs, user).map(|found| found.user).map_err(|e| e.to_string()),
+        resolve_user: &|user| trierarch_runtime::users::resolve(&user_rootfs, user).map(|found| found.user),
     })
     .map_err(|e| config_error(e.0))?;
     let log_dir = context.log_dir(pod).join(&container.name);
@@ -458,24 +497,24 @@ fn make_room(context: &Context, pod: &Pod, name: &str) {
     let runs = runs::of_container(context.runtime.list_containers(), &uid(pod), name);
     for run in runs::superseded(&runs) {
         if let Err(error) = forget(context, pod, name, run) {
-            tracing::debug!(container = run.id, error, "Could not remove an old run of a container");
+            tracing::debug!(container = run.id, %error, "Could not remove an old run of a container");
         }
     }
 }
 
 /// The writable layer, the pin and the termination message of a container.
-fn remove_files(context: &Context, pod: &Pod, name: &str, id: &str) -> Result<(), String> {
+fn remove_files(context: &Context, pod: &Pod, name: &str, id: &str) -> Result<(), EffectError> {
     remove_dir(&context.config.data_dir.join("containers").join(id))?;
-    context.images.store().unpin(&context.config.node_name, id).map_err(|e| trierarch_images::chain(&e))?;
+    context.images.store().unpin(&context.config.node_name, id).map_err(EffectError::UnpinImage)?;
     match fs::remove_file(context.pod_dir(&uid(pod)).join("containers").join(name).join(id)) {
-        Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error.to_string()),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(EffectError::RemoveMessageFile(error)),
         _ => Ok(()),
     }
 }
 
 /// Ends a run if need be and removes all that is left of it.
-pub fn forget(context: &Context, pod: &Pod, name: &str, run: &ContainerStatus) -> Result<(), String> {
-    context.runtime.remove_container(&run.id).map_err(|e| e.to_string())?;
+pub fn forget(context: &Context, pod: &Pod, name: &str, run: &ContainerStatus) -> Result<(), EffectError> {
+    context.runtime.remove_container(&run.id).map_err(EffectError::RemoveContainer)?;
     remove_files(context, pod, name, &run.id)?;
     let Some((dir, file)) = run.log_path.as_ref().and_then(|path| Some((path.parent()?, path.file_name()?.to_str()?))) else {
         return Ok(());
@@ -510,7 +549,7 @@ pub async fn run_hook(
     hook: &LifecycleHandler,
     sandbox: &SandboxRecord,
     limit: Option<Duration>,
-) -> Result<(), String> {
+) -> Result<(), HookError> {
     let host_network = pod.spec.as_ref().is_some_and(|s| s.host_network == Some(true));
     let ip = if host_network { context.config.node_ip.to_string() } else { sandbox.ips.first().cloned().unwrap_or_default() };
     let outcome = if let Some(exec) = &hook.exec {
@@ -527,7 +566,8 @@ pub async fn run_hook(
     };
     match outcome {
         Probed::Success => Ok(()),
-        Probed::Failure(message) | Probed::Error(message) => Err(message),
+        Probed::Failure(output) => Err(HookError::Failed { output }),
+        Probed::Error(reason) => Err(HookError::NotRun { reason }),
     }
 }
 
@@ -549,9 +589,9 @@ pub async fn kill(context: &Arc<Context>, pod: &Arc<Pod>, name: &str, id: &str, 
     let left = if grace.is_zero() { Duration::ZERO } else { grace.saturating_sub(began.elapsed()).max(Duration::from_secs(2).min(grace)) };
     let runtime = Arc::clone(&context.runtime);
     let target = id.to_owned();
-    let done = threads::run(move || runtime.stop_container(&target, None, left).map_err(|e| e.to_string())).await.and_then(|r| r);
-    if let Err(error) = done {
-        tracing::warn!(container = name, reason, error, "Could not end a container");
+    let done = threads::run(move || runtime.stop_container(&target, None, left).map_err(EffectError::StopContainer)).await;
+    if let Err(error) = done.map_err(EffectError::Thread).and_then(|stopped| stopped) {
+        tracing::warn!(container = name, reason, %error, "Could not end a container");
     }
 }
 
@@ -610,7 +650,7 @@ pub async fn resize(
     name: &str,
     id: &str,
     sandbox: &str,
-) -> Result<Option<serde_json::Value>, String> {
+) -> Result<Option<serde_json::Value>, EffectError> {
     let Some(container) = pod.spec.as_ref().and_then(|s| find_container(s, name)) else { return Ok(None) };
     let own = resources::of_container(container.resources.as_ref());
     let all = resources::of_pod(pod, POD_PIDS_MAX);
@@ -618,8 +658,8 @@ pub async fn resize(
     blocking(move || {
         // Raise the pod before the container and lower it after; doing both twice covers either direction.
         let first = runtime.update_sandbox_resources(&sandbox, &all);
-        runtime.update_container_resources(&id, &own).map_err(|e| e.to_string())?;
-        first.or_else(|_| runtime.update_sandbox_resources(&sandbox, &all)).map_err(|e| e.to_string())
+        runtime.update_container_resources(&id, &own).map_err(EffectError::Resize)?;
+        first.or_else(|_| runtime.update_sandbox_resources(&sandbox, &all)).map_err(EffectError::Resize)
     })
     .await??;
     Ok(serde_json::to_value(container.resources.unwrap_or_default()).ok())
@@ -629,14 +669,14 @@ pub async fn resize(
 ///
 /// # Errors
 /// Worth retrying.
-pub async fn stop_sandbox(context: &Arc<Context>, id: &str) -> Result<(), String> {
+pub async fn stop_sandbox(context: &Arc<Context>, id: &str) -> Result<(), EffectError> {
     let network = context.network.borrow().clone();
     if let Some(network) = network {
-        network.detach(id).await.map_err(|e| e.to_string())?;
+        network.detach(id).await.map_err(EffectError::DetachNetwork)?;
     }
     let (runtime, id) = (Arc::clone(&context.runtime), id.to_owned());
     let _turn = context.turns.acquire().await;
-    blocking(move || runtime.stop_sandbox(&id).or_else(ignore_unknown)).await?.map_err(|e| e.to_string())
+    blocking(move || runtime.stop_sandbox(&id).or_else(ignore_unknown)).await?.map_err(EffectError::StopSandbox)
 }
 
 fn ignore_unknown(error: trierarch_runtime::Error) -> trierarch_runtime::Result<()> {
@@ -650,13 +690,13 @@ fn ignore_unknown(error: trierarch_runtime::Error) -> trierarch_runtime::Result<
 ///
 /// # Errors
 /// Worth retrying.
-pub async fn clean_up(context: &Arc<Context>, pod: &Arc<Pod>) -> Result<(), String> {
+pub async fn clean_up(context: &Arc<Context>, pod: &Arc<Pod>) -> Result<(), EffectError> {
     let (context, pod) = (Arc::clone(context), Arc::clone(pod));
     let network = context.network.borrow().clone();
     let prefix = format!("{}.", uid(&pod));
     if let Some(network) = network {
         for address in network.list().into_iter().filter(|a| a.id.starts_with(&prefix)) {
-            network.detach(&address.id).await.map_err(|e| e.to_string())?;
+            network.detach(&address.id).await.map_err(EffectError::DetachNetwork)?;
         }
     }
     let holder = Arc::clone(&context);
@@ -665,20 +705,20 @@ pub async fn clean_up(context: &Arc<Context>, pod: &Arc<Pod>) -> Result<(), Stri
         let containers: Vec<String> =
             context.runtime.list_containers().into_iter().filter(|c| c.sandbox_id.starts_with(&prefix)).map(|c| c.id).collect();
         for sandbox in context.runtime.list_sandboxes().into_iter().filter(|s| s.id.starts_with(&prefix)) {
-            context.runtime.remove_sandbox(&sandbox.id).map_err(|e| e.to_string())?;
+            context.runtime.remove_sandbox(&sandbox.id).map_err(EffectError::RemoveSandbox)?;
         }
         for id in containers {
             let writable = context.config.data_dir.join("containers").join(&id);
             remove_dir(&writable)?;
-            context.images.store().unpin(&context.config.node_name, &id).map_err(|e| trierarch_images::chain(&e))?;
+            context.images.store().unpin(&context.config.node_name, &id).map_err(EffectError::UnpinImage)?;
         }
-        volumes::tear_down(&context.volume_dirs(&uid(&pod))).map_err(|e| e.to_string())?;
+        volumes::tear_down(&context.volume_dirs(&uid(&pod))).map_err(EffectError::TearDownVolumes)?;
         remove_dir(&context.log_dir(&pod))?;
         remove_dir(&context.pod_dir(&uid(&pod)))
     })
     .await?
 }
 
-fn remove_dir(path: &Path) -> Result<(), String> {
-    trees::remove(path).map_err(|error| format!("cannot remove {}: {error}", path.display()))
+fn remove_dir(path: &Path) -> Result<(), EffectError> {
+    trees::remove(path).map_err(|source| EffectError::RemoveDir { path: path.to_owned(), source })
 }

@@ -2,6 +2,7 @@
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
+use std::io;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Container, EnvVar, Pod, Service};
@@ -16,13 +17,26 @@ use super::sources::Sources;
 #[error("{0}")]
 pub struct ConfigError(pub String);
 
+/// Why the file of a `fileKeyRef` gives no variables.
+#[derive(Debug, thiserror::Error)]
+pub enum EnvFileError {
+    #[error("cannot find the volume {volume:?} referenced by FileKeyRef")]
+    FindVolume { volume: String },
+    #[error("cannot read env file {path:?}: {source}")]
+    Read { path: String, source: io::Error },
+    #[error("env file {path:?} has more than {} MiB", .bytes_max >> 20)]
+    TooLarge { path: String, bytes_max: usize },
+    /// The line may hold a secret, so the message leaves it out.
+    #[error("couldn't parse env file")]
+    Parse { line: String },
+}
+
 /// Reads a file by volume and path.
-pub type ReadVolumeFile<'a> = &'a dyn Fn(&str, &str) -> Result<Vec<u8>, String>;
+pub type ReadVolumeFile<'a> = &'a dyn Fn(&str, &str) -> Result<Vec<u8>, EnvFileError>;
 
 /// What the environment is made from.
 #[derive(Clone, Copy)]
 pub struct EnvInput<'a> {
-    /// The pod.
     pub pod: &'a Pod,
     /// What it refers to.
     pub sources: &'a Sources,
@@ -106,7 +120,7 @@ fn referenced(variable: &EnvVar, container: &Container, input: &EnvInput<'_>, fi
     let namespace = input.pod.metadata.namespace.as_deref().unwrap_or_default();
     let lossy = |bytes: &ByteString| String::from_utf8_lossy(&bytes.0).into_owned();
     if let Some(selector) = &from.field_ref {
-        return downward::field(input.pod, selector, input.facts).map(Some).map_err(ConfigError);
+        return downward::field(input.pod, selector, input.facts).map(Some).map_err(|error| ConfigError(error.to_string()));
     }
     if let Some(selector) = &from.resource_field_ref {
         let target = selector.container_name.as_deref().filter(|n| !n.is_empty());
@@ -114,7 +128,9 @@ fn referenced(variable: &EnvVar, container: &Container, input: &EnvInput<'_>, fi
             let spec = input.pod.spec.as_ref()?;
             spec.containers.iter().chain(spec.init_containers.iter().flatten()).find(|c| c.name == name)
         });
-        return downward::resource(found.unwrap_or(container), selector, input.facts).map(Some).map_err(ConfigError);
+        return downward::resource(found.unwrap_or(container), selector, input.facts)
+            .map(Some)
+            .map_err(|error| ConfigError(error.to_string()));
     }
     if let Some(r) = &from.config_map_key_ref {
         let optional = r.optional == Some(true);
@@ -150,10 +166,10 @@ fn referenced(variable: &EnvVar, container: &Container, input: &EnvInput<'_>, fi
                 let bytes = match (input.read_volume_file)(&r.volume_name, &r.path) {
                     Ok(bytes) => bytes,
                     Err(_) if optional => return Ok(None),
-                    Err(message) => return Err(ConfigError(message)),
+                    Err(error) => return Err(ConfigError(error.to_string())),
                 };
                 let text = text::decode(&bytes).map_err(|error| ConfigError(format!("couldn't parse env file {:?}: {error}", r.path)))?;
-                new.insert(parse_env_file(&text.replace("\r\n", "\n")).map_err(|_line| ConfigError("couldn't parse env file".to_owned()))?)
+                new.insert(parse_env_file(&text.replace("\r\n", "\n")).map_err(|error| ConfigError(error.to_string()))?)
             }
         };
         return match file.get(&r.key) {
@@ -173,7 +189,7 @@ fn not_found(kind: &str, name: &str) -> ConfigError {
 ///
 /// # Errors
 /// The first line that is not a variable.
-pub fn parse_env_file(text: &str) -> Result<BTreeMap<String, String>, String> {
+pub fn parse_env_file(text: &str) -> Result<BTreeMap<String, String>, EnvFileError> {
     let mut out = BTreeMap::new();
     let mut rest = text;
     while !rest.is_empty() {
@@ -183,13 +199,14 @@ pub fn parse_env_file(text: &str) -> Result<BTreeMap<String, String>, String> {
             rest = rest.get(line_end + 1..).unwrap_or_default();
             continue;
         }
-        let (name, value) = rest.split_once('=').ok_or_else(|| line.to_owned())?;
+        let invalid = || EnvFileError::Parse { line: line.to_owned() };
+        let (name, value) = rest.split_once('=').ok_or_else(invalid)?;
         let name = name.trim_start();
         if name.contains(char::is_whitespace) || name.is_empty() {
-            return Err(line.to_owned());
+            return Err(invalid());
         }
         let (value, after) = match value.strip_prefix('\'') {
-            Some(quoted) => quoted.split_once('\'').ok_or_else(|| line.to_owned())?,
+            Some(quoted) => quoted.split_once('\'').ok_or_else(invalid)?,
             None => {
                 let end = value.find('\n').unwrap_or(value.len());
                 (value[..end].trim(), &value[end..])
@@ -198,7 +215,7 @@ pub fn parse_env_file(text: &str) -> Result<BTreeMap<String, String>, String> {
         out.insert(name.to_owned(), value.to_owned());
         let end = after.find('\n').unwrap_or(after.len());
         if !after[..end].trim().is_empty() && !after[..end].trim().starts_with('#') {
-            return Err(line.to_owned());
+            return Err(invalid());
         }
         rest = after.get(end + 1..).unwrap_or_default();
     }
@@ -312,7 +329,7 @@ mod tests {
             "env" => Ok(b"A='x y'\nB=2\n".to_vec()),
             "windows" => Ok(b"\xef\xbb\xbfA='x y'\r\nB=2\r\n".to_vec()),
             "latin" => Ok(b"A='\xfc'\n".to_vec()),
-            _ => Err("no such file".to_owned()),
+            _ => Err(EnvFileError::Read { path: path.to_owned(), source: io::ErrorKind::NotFound.into() }),
         };
         let input = EnvInput { pod: &pod, sources: &sources(), facts: &facts, read_volume_file: &read };
         environment(&container, &input).map(|list| list.into_iter().collect())

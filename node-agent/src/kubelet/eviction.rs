@@ -9,7 +9,6 @@ use super::quantity::get_units;
 /// What is known of one pod.
 #[derive(Clone, Debug)]
 pub struct PodUse<'a> {
-    /// The pod.
     pub pod: &'a Pod,
     /// Its working set.
     pub memory_bytes: i64,
@@ -22,9 +21,7 @@ pub struct PodUse<'a> {
 /// What the node is short of.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shortage {
-    /// Memory.
     Memory,
-    /// Disk.
     Disk,
 }
 

@@ -1,5 +1,7 @@
 //! Talking to containers: the actions of probes and lifecycle hooks.
 
+use std::error::Error;
+use std::num::TryFromIntError;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +17,30 @@ use crate::threads;
 
 /// How much of an answer is shown.
 const SHOWN_BYTES: usize = 10 * 1024;
+
+/// Why an action names no port of its container.
+#[derive(Debug, thiserror::Error)]
+pub enum PortError {
+    #[error("invalid port number: {number}")]
+    InvalidNumber { number: i32 },
+    #[error("couldn't find port: {name:?}")]
+    UnknownName { name: String },
+}
+
+/// Why a gRPC health check gave no serving status.
+#[derive(Debug, thiserror::Error)]
+enum GrpcError {
+    #[error("timeout: failed to connect service {address:?}: {source}")]
+    Connection { address: String, source: Box<dyn Error + Send + Sync> },
+    #[error(transparent)]
+    EncodeLength(TryFromIntError),
+    #[error(transparent)]
+    BuildRequest(http::Error),
+    #[error("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {service}")]
+    Unimplemented { service: String },
+    #[error("error: health rpc failed: rpc error: code = {code}")]
+    Call { code: String },
+}
 
 /// Runs a command in a container.
 pub async fn exec(context: &Context, container_id: &str, command: Vec<String>, timeout: Option<Duration>) -> Outcome {
@@ -34,12 +60,12 @@ pub async fn exec(context: &Context, container_id: &str, command: Vec<String>, t
             Some(start) => Outcome::Error(format!("failed to exec in container: {}", start.message)),
             None => Outcome::Error(error.to_string()),
         },
-        Err(error) => Outcome::Error(error),
+        Err(error) => Outcome::Error(error.to_string()),
     }
 }
 
 /// The number of a container's port, given as number or name.
-pub fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
+pub fn port(port: &IntOrString, container: &Container) -> Result<u16, PortError> {
     let number = match port {
         IntOrString::Int(number) => Some(*number),
         IntOrString::String(name) => match name.parse::<i32>() {
@@ -48,8 +74,8 @@ pub fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
         },
     };
     number.and_then(|n| u16::try_from(n).ok()).filter(|n| *n > 0).ok_or_else(|| match port {
-        IntOrString::Int(n) => format!("invalid port number: {n}"),
-        IntOrString::String(name) => format!("couldn't find port: {name:?}"),
+        IntOrString::Int(n) => PortError::InvalidNumber { number: *n },
+        IntOrString::String(name) => PortError::UnknownName { name: name.clone() },
     })
 }
 
@@ -64,7 +90,7 @@ pub async fn http_get(
 ) -> Outcome {
     let port = match port(&action.port, container) {
         Ok(port) => port,
-        Err(error) => return Outcome::Error(error),
+        Err(error) => return Outcome::Error(error.to_string()),
     };
     let host = action.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(pod_ip);
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
@@ -89,7 +115,7 @@ pub async fn http_get(
         }
         Err(error) => {
             let mut text = error.to_string();
-            let mut source = std::error::Error::source(&error);
+            let mut source = error.source();
             while let Some(inner) = source {
                 text = inner.to_string();
                 source = inner.source();
@@ -103,7 +129,7 @@ pub async fn http_get(
 pub async fn tcp(action: &TCPSocketAction, container: &Container, pod_ip: &str, timeout: Duration) -> Outcome {
     let port = match port(&action.port, container) {
         Ok(port) => port,
-        Err(error) => return Outcome::Error(error),
+        Err(error) => return Outcome::Error(error.to_string()),
     };
     let host = action.host.as_deref().filter(|h| !h.is_empty()).unwrap_or(pod_ip);
     match tokio::time::timeout(timeout, TcpStream::connect((host, port))).await {
@@ -127,42 +153,42 @@ pub async fn grpc(action: &GRPCAction, pod_ip: &str, timeout: Duration) -> Outco
             };
             Outcome::Failure(format!("service unhealthy (responded with {name:?})"))
         }
-        Ok(Err(text)) => Outcome::Failure(text),
+        Ok(Err(error)) => Outcome::Failure(error.to_string()),
         Err(_) => Outcome::Failure(format!("timeout: failed to connect service {address:?} within {timeout:?}: context deadline exceeded")),
     }
 }
 
-async fn grpc_check(address: &str, service: &str) -> Result<u64, String> {
-    let lost = |error: &dyn std::fmt::Display| format!("timeout: failed to connect service {address:?}: {error}");
-    let stream = TcpStream::connect(address).await.map_err(|e| lost(&e))?;
+async fn grpc_check(address: &str, service: &str) -> Result<u64, GrpcError> {
+    let lost = |source| GrpcError::Connection { address: address.to_owned(), source };
+    let stream = TcpStream::connect(address).await.map_err(|e| lost(e.into()))?;
     let io = hyper_util::rt::TokioIo::new(stream);
     let (mut sender, connection) =
-        hyper::client::conn::http2::handshake(hyper_util::rt::TokioExecutor::new(), io).await.map_err(|e| lost(&e))?;
+        hyper::client::conn::http2::handshake(hyper_util::rt::TokioExecutor::new(), io).await.map_err(|e| lost(e.into()))?;
     let driver = tokio::spawn(connection);
     let mut message = Vec::new();
     if !service.is_empty() {
         message.push(0x0a);
-        message.push(u8::try_from(service.len()).map_err(|e| e.to_string())?);
+        message.push(u8::try_from(service.len()).map_err(GrpcError::EncodeLength)?);
         message.extend_from_slice(service.as_bytes());
     }
-    let mut body = vec![0, 0, 0, 0, u8::try_from(message.len()).map_err(|e| e.to_string())?];
+    let mut body = vec![0, 0, 0, 0, u8::try_from(message.len()).map_err(GrpcError::EncodeLength)?];
     body.extend(message);
     let request = http::Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .body(Full::new(Bytes::from(body)))
-        .map_err(|e| e.to_string())?;
-    let answer = sender.send_request(request).await.map_err(|e| lost(&e))?;
+        .map_err(GrpcError::BuildRequest)?;
+    let answer = sender.send_request(request).await.map_err(|e| lost(e.into()))?;
     let head_status = answer.headers().get("grpc-status").and_then(|s| s.to_str().ok()).map(str::to_owned);
-    let collected = Limited::new(answer.into_body(), SHOWN_BYTES).collect().await.map_err(|e| lost(&e))?;
+    let collected = Limited::new(answer.into_body(), SHOWN_BYTES).collect().await.map_err(lost)?;
     let trailer = collected.trailers().and_then(|t| t.get("grpc-status")).and_then(|s| s.to_str().ok()).map(str::to_owned);
     driver.abort();
     match head_status.or(trailer).as_deref() {
         None | Some("0") => {}
         Some("12") => {
-            return Err(format!("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {service}"));
+            return Err(GrpcError::Unimplemented { service: service.to_owned() });
         }
-        Some(code) => return Err(format!("error: health rpc failed: rpc error: code = {code}")),
+        Some(code) => return Err(GrpcError::Call { code: code.to_owned() }),
     }
     let bytes = collected.to_bytes();
     // Message: tag of field 1 as a varint, then the value, small enough for one byte.

@@ -15,7 +15,6 @@ pub struct PodName {
     pub node_name: String,
 }
 
-/// The names of a pod.
 pub fn pod_name(pod: &Pod, cluster_domain: &str) -> PodName {
     let spec = pod.spec.as_ref();
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();

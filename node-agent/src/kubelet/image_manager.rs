@@ -33,7 +33,6 @@ impl ImageManager {
         Self { store, registries, token, events, backoff: Mutex::new(Backoff::new(KUBELET)), pulls: Mutex::default() }
     }
 
-    /// The content store.
     pub fn store(&self) -> &Store {
         &self.store
     }

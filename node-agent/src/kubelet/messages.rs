@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::context::PodSources;
-use super::effects::Started;
+use super::effects::{EffectError, Started};
 use super::observed::{EffectKey, PodFailure, SandboxRecord};
 use super::probe::ProbeKind;
 
@@ -15,7 +15,6 @@ use super::probe::ProbeKind;
 #[derive(Message)]
 #[rtype(result = "()")]
 pub enum WorkerEvent {
-    /// The object changed.
     PodChanged(Arc<Pod>),
     /// The object is gone.
     PodVanished,
@@ -25,11 +24,9 @@ pub enum WorkerEvent {
     RuntimeChanged,
     /// A probe's series changed what is believed.
     Probed {
-        /// Which container.
         container: String,
         /// Its runtime id, so that a result of an earlier run is not believed.
         id: String,
-        /// Which probe.
         kind: ProbeKind,
         /// What is believed now.
         success: bool,
@@ -38,9 +35,7 @@ pub enum WorkerEvent {
     Evicted(PodFailure),
     /// An effect finished.
     Done {
-        /// Which.
         key: EffectKey,
-        /// How.
         result: EffectResult,
     },
     /// A write of the status finished.
@@ -59,19 +54,18 @@ pub enum EffectResult {
     /// The volumes are there; references are followed.
     Volumes(Result<Arc<PodSources>, Vec<String>>),
     /// The sandbox is there.
-    Sandbox(Result<SandboxRecord, String>),
-    /// A start.
+    Sandbox(Result<SandboxRecord, EffectError>),
     Start(Started),
     /// The container was ended (or could not be: the runtime knows).
     Killed,
     /// Limits changed to these.
-    Resized(Result<Option<serde_json::Value>, String>),
+    Resized(Result<Option<serde_json::Value>, EffectError>),
     /// The sandbox is given back.
-    SandboxStopped(Result<(), String>),
+    SandboxStopped(Result<(), EffectError>),
     /// Nothing is left on the node.
-    CleanedUp(Result<(), String>),
+    CleanedUp(Result<(), EffectError>),
     /// The object is deleted.
-    Deleted(Result<(), String>),
+    Deleted(Result<(), trierarch_client::Error>),
     /// Volumes were refreshed; when tokens want renewal.
     Refreshed(Option<Timestamp>),
 }
@@ -103,6 +97,5 @@ pub struct SandboxChanged {
 pub struct EvictPod {
     /// The pod.
     pub uid: String,
-    /// Why.
     pub failure: PodFailure,
 }

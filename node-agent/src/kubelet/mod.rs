@@ -1,4 +1,6 @@
 //! Running pods: decisions as plain functions, and the actors that carry them out.
+//!
+//! The text of an error here is the whole message of an event or a status, so it includes its direct source: print it, not its chain.
 
 pub mod actor;
 pub mod admission;

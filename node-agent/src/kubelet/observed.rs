@@ -103,9 +103,7 @@ pub struct Finished {
     pub reason: String,
     /// What the container left as termination message.
     pub message: String,
-    /// When it began.
     pub started_at: Option<Timestamp>,
-    /// When it ended.
     pub finished_at: Option<Timestamp>,
 }
 

@@ -25,7 +25,6 @@ pub struct Input<'a> {
     pub live: &'a Live,
     /// The object is gone from the API: end the pod at once.
     pub vanished: bool,
-    /// The time.
     pub now: Timestamp,
 }
 
@@ -41,14 +40,12 @@ pub enum Action {
     },
     /// Pull if needed, create, start, run the postStart hook.
     StartContainer {
-        /// Which.
         name: String,
         /// How many runs there were.
         attempt: i32,
     },
     /// Run the preStop hook, signal, wait, kill.
     KillContainer {
-        /// Which.
         name: String,
         /// The runtime's id.
         id: String,
@@ -59,7 +56,6 @@ pub enum Action {
     },
     /// Bring a running container's limits in line with the spec.
     ResizeContainer {
-        /// Which.
         name: String,
         /// The runtime's id.
         id: String,
@@ -94,7 +90,6 @@ impl Action {
     }
 }
 
-/// The answer.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     /// In order.

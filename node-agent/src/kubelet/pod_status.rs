@@ -29,7 +29,6 @@ pub struct Input<'a> {
     pub live: &'a Live,
     /// The node's addresses, first the primary one.
     pub host_ips: &'a [String],
-    /// The time.
     pub now: Timestamp,
 }
 
@@ -118,7 +117,7 @@ fn rejected(failure: &PodFailure, old: PodStatus, input: &Input<'_>) -> PodStatu
     }
 }
 
-/// Whether somebody may wait for what `new` says: a phase, a readiness, or a container that began, ended or can't start.
+/// Whether a client may wait for what `new` says: a phase, a readiness, or a container that began, ended or can't start.
 pub fn is_urgent(old: Option<&PodStatus>, new: &PodStatus) -> bool {
     let ready = |status: &PodStatus| status.conditions.iter().flatten().any(|c| c.type_ == "Ready" && c.status == "True");
     let states = |status: &PodStatus| -> Vec<String> {

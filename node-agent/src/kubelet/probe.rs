@@ -2,7 +2,6 @@
 
 use k8s_openapi::api::core::v1::Probe;
 
-/// Which probe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ProbeKind {
     /// Holds back the other two until it succeeds once.
@@ -24,7 +23,6 @@ impl ProbeKind {
     }
 }
 
-/// One result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// As wished.

@@ -37,13 +37,10 @@ impl Drop for Task {
 pub struct Target {
     /// Shared parts of the agent.
     pub context: Arc<Context>,
-    /// The pod.
     pub pod: Arc<Pod>,
-    /// The container.
     pub container: Arc<Container>,
     /// Its runtime id.
     pub id: String,
-    /// The pod's address.
     pub pod_ip: String,
     /// When it started: initial delays count from there, also after a restart of the agent.
     pub started_at: Option<Timestamp>,

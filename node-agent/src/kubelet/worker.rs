@@ -34,7 +34,6 @@ const GATHER: SignedDuration = SignedDuration::from_millis(100);
 /// A pod whose clients are still sent to it goes on for so long after its deletion.
 const HOLD_MAX: SignedDuration = SignedDuration::from_secs(departure::HOLD_MAX.as_secs().cast_signed());
 
-/// One pod's worker.
 pub struct PodWorker {
     context: Arc<Context>,
     pod: Arc<Pod>,
@@ -223,14 +222,8 @@ impl PodWorker {
                 self.live.blocked_until = Some(now + RETRY);
             }
             EffectResult::Sandbox(Ok(sandbox)) => self.record.sandbox = Some(sandbox),
-            EffectResult::Sandbox(Err(message)) => {
-                self.context.events.pod(
-                    &self.pod,
-                    None,
-                    true,
-                    "FailedCreatePodSandBox",
-                    format!("Failed to create pod sandbox: {message}"),
-                );
+            EffectResult::Sandbox(Err(error)) => {
+                self.context.events.pod(&self.pod, None, true, "FailedCreatePodSandBox", format!("Failed to create pod sandbox: {error}"));
                 self.live.blocked_until = Some(now + RETRY);
             }
             EffectResult::Start(started) => {
@@ -254,7 +247,7 @@ impl PodWorker {
                 }
             }
             EffectResult::Resized(Err(error)) => {
-                self.context.events.pod(&self.pod, None, true, "ResizeError", error);
+                self.context.events.pod(&self.pod, None, true, "ResizeError", error.to_string());
                 self.live.blocked_until = Some(now + RETRY);
             }
             EffectResult::SandboxStopped(Ok(())) => {
@@ -266,7 +259,7 @@ impl PodWorker {
                 self.saved = self.record.clone();
             }
             EffectResult::SandboxStopped(Err(error)) | EffectResult::CleanedUp(Err(error)) => {
-                tracing::warn!(pod = self.pod.metadata.name, error, "Could not release a pod's resources");
+                tracing::warn!(pod = self.pod.metadata.name, %error, "Could not release a pod's resources");
                 self.context.events.pod(&self.pod, None, true, "FailedKillPod", format!("error killing pod: {error}"));
                 self.live.in_flight.insert(key.clone());
                 ctx.run_later(Duration::from_secs(1), move |act, ctx| {
@@ -278,7 +271,7 @@ impl PodWorker {
                 self.vanished = true;
             }
             EffectResult::Deleted(Err(error)) => {
-                tracing::info!(pod = self.pod.metadata.name, error, "Could not delete a pod's object yet");
+                tracing::info!(pod = self.pod.metadata.name, %error, "Could not delete a pod's object yet");
                 self.live.blocked_until = Some(now + RETRY);
             }
             EffectResult::Refreshed(renew_at) => {
@@ -431,7 +424,7 @@ impl PodWorker {
         let (context, pod, sources) = (Arc::clone(&self.context), Arc::clone(&self.pod), Arc::clone(&self.sources));
         let work = async move {
             let next = sources.renew_tokens(&context, &pod).await.unwrap_or_else(|error| {
-                tracing::warn!(pod = pod.metadata.name, error, "Could not renew a token");
+                tracing::warn!(pod = pod.metadata.name, %error, "Could not renew a token");
                 Some(clock::now() + SignedDuration::from_secs(10))
             });
             if let Err(problems) = effects::write_volumes(&context, &pod, &sources, false).await {
@@ -602,7 +595,7 @@ impl PodWorker {
             self.run(ctx, key, async move {
                 let done = effects::blocking(move || effects::forget(&context, &pod, &name, &run)).await.and_then(|done| done);
                 if let Err(error) = done {
-                    tracing::warn!(error, "Could not end a container");
+                    tracing::warn!(%error, "Could not end a container");
                 }
                 EffectResult::Killed
             });
@@ -691,7 +684,7 @@ impl Handler<WorkerEvent> for PodWorker {
 }
 
 /// Deletes the object for good, if it is still the same one.
-async fn delete(context: &Context, pod: &Pod) -> Result<(), String> {
+async fn delete(context: &Context, pod: &Pod) -> Result<(), trierarch_client::Error> {
     let meta = &pod.metadata;
     let path =
         format!("/api/v1/namespaces/{}/pods/{}", meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref().unwrap_or_default());
@@ -700,7 +693,7 @@ async fn delete(context: &Context, pod: &Pod) -> Result<(), String> {
         Ok(_) => Ok(()),
         // Gone already, or replaced by another pod of the same name.
         Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
-        Err(error) => Err(error.to_string()),
+        Err(error) => Err(error),
     }
 }
 

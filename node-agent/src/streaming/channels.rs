@@ -8,11 +8,8 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-/// Standard input.
 pub const STDIN: u8 = 0;
-/// Standard output.
 pub const STDOUT: u8 = 1;
-/// Standard error.
 pub const STDERR: u8 = 2;
 /// One `Status` at the end.
 pub const ERROR: u8 = 3;

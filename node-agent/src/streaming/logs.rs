@@ -28,15 +28,23 @@ pub struct LogOptions {
     pub previous: bool,
 }
 
+/// A query parameter whose value is no number or time.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid value {value:?} for {name}")]
+pub struct InvalidOption {
+    name: String,
+    value: String,
+}
+
 impl LogOptions {
     /// Reads a query.
     ///
     /// # Errors
     /// A value that is no number or time.
-    pub fn parse(query: &[(String, String)], now: Timestamp) -> Result<Self, String> {
+    pub fn parse(query: &[(String, String)], now: Timestamp) -> Result<Self, InvalidOption> {
         let mut options = Self::default();
         let flag = |v: &str| v == "true" || v == "1" || v.is_empty();
-        let bad = |name: &str, value: &str| format!("invalid value {value:?} for {name}");
+        let bad = |name: &str, value: &str| InvalidOption { name: name.to_owned(), value: value.to_owned() };
         for (name, value) in query {
             match name.as_str() {
                 "follow" => options.follow = flag(value),

@@ -44,11 +44,8 @@ pub enum Out {
 pub struct Wanted {
     /// Program and arguments; empty for attach.
     pub command: Vec<String>,
-    /// Standard input.
     pub stdin: bool,
-    /// Standard output.
     pub stdout: bool,
-    /// Standard error.
     pub stderr: bool,
     /// With a terminal.
     pub tty: bool,
@@ -119,7 +116,7 @@ async fn exec(runtime: Arc<Runtime>, id: String, wanted: Wanted, inputs: mpsc::R
             return;
         }
         Err(error) => {
-            let _ = outputs.send(Out::Status(channels::failure(&error))).await;
+            let _ = outputs.send(Out::Status(channels::failure(&error.to_string()))).await;
             return;
         }
     };
@@ -144,7 +141,7 @@ async fn exec(runtime: Arc<Runtime>, id: String, wanted: Wanted, inputs: mpsc::R
         Ok(Ok(Some(exit))) => channels::exit_status(exit.code),
         Ok(Ok(None)) => channels::failure("the process did not end"),
         Ok(Err(error)) => channels::failure(&error.to_string()),
-        Err(error) => channels::failure(&error),
+        Err(error) => channels::failure(&error.to_string()),
     };
     let _ = outputs.send(Out::Status(status)).await;
 }
@@ -180,7 +177,7 @@ fn read_all(
     stdout: Option<OwnedFd>,
     stderr: Option<OwnedFd>,
     outputs: &mpsc::Sender<Out>,
-) -> Vec<impl Future<Output = Result<(), String>> + Send + use<>> {
+) -> Vec<impl Future<Output = Result<(), threads::ThreadError>> + Send + use<>> {
     [(STDOUT, stdout), (STDERR, stderr)]
         .into_iter()
         .filter_map(|(channel, fd)| {

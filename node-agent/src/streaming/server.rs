@@ -34,7 +34,7 @@ use crate::kubelet::pod_status::container_id;
 use crate::kubelet::runs;
 use crate::run::AgentError;
 
-/// Who may come in: masters, whose certificates are in this group, and whoever else may everything.
+/// Who may come in: masters, whose certificates are in this group, and any other client that is allowed everything.
 const MASTERS: &str = "system:masters";
 /// How often a followed log file is looked at.
 const FOLLOW: Duration = Duration::from_millis(50);
@@ -187,11 +187,11 @@ impl Server {
             }
             ["stats", "summary"] => super::stats::summary(&self.context, &self.pods)
                 .await
-                .map_or_else(|e| text(StatusCode::INTERNAL_SERVER_ERROR, e), |v| json_answer(&v)),
+                .map_or_else(|e| text(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()), |v| json_answer(&v)),
             ["metrics"] => text(StatusCode::OK, super::stats::metrics(&self.context, &self.pods)),
             ["metrics", "resource"] => match super::stats::summary(&self.context, &self.pods).await {
                 Ok(summary) => text(StatusCode::OK, super::stats::resource_metrics(&summary)),
-                Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error),
+                Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
             },
             ["containerLogs", namespace, pod, container] => self.logs(namespace, pod, container, &request).await,
             ["exec" | "attach" | "run", namespace, pod, rest @ ..] => {
@@ -217,7 +217,7 @@ impl Server {
         let Some(pod) = self.pod(namespace, name) else { return text(StatusCode::NOT_FOUND, format!("pod {name:?} does not exist")) };
         let options = match LogOptions::parse(&query_of(request), clock::now()) {
             Ok(options) => options,
-            Err(error) => return text(StatusCode::BAD_REQUEST, error),
+            Err(error) => return text(StatusCode::BAD_REQUEST, error.to_string()),
         };
         let runs = self.runs(&pod, container);
         let known = pod.spec.as_ref().and_then(|s| crate::kubelet::pod_actions::find_container(s, container)).is_some();

@@ -20,7 +20,6 @@ pub const FLAG_FIN: u8 = 1;
 /// Names (lower case) and values.
 pub type Headers = Vec<(String, String)>;
 
-/// One frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
     /// Opens a stream.
@@ -66,7 +65,6 @@ pub enum Frame {
         id: u32,
         /// They are the last.
         fin: bool,
-        /// The headers.
         headers: Headers,
     },
     /// Ignored.
@@ -82,7 +80,6 @@ pub enum Frame {
         id: u32,
         /// The last ones.
         fin: bool,
-        /// The bytes.
         data: Vec<u8>,
     },
 }

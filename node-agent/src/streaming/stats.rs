@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
+use tokio::task::JoinError;
 use trierarch_client::Reflector;
 use trierarch_runtime::{ContainerState, Stats};
 
@@ -22,7 +23,7 @@ fn usage(stats: &Stats, now: &str) -> (Value, Value) {
 ///
 /// # Errors
 /// The agent is stopping.
-pub async fn summary(context: &Arc<Context>, pods: &Reflector<Pod>) -> Result<Value, String> {
+pub async fn summary(context: &Arc<Context>, pods: &Reflector<Pod>) -> Result<Value, JoinError> {
     let (context, objects) = (Arc::clone(context), pods.objects());
     tokio::task::spawn_blocking(move || {
         let now = clock::now().to_string();
@@ -61,7 +62,6 @@ pub async fn summary(context: &Arc<Context>, pods: &Reflector<Pod>) -> Result<Va
         })
     })
     .await
-    .map_err(|e| e.to_string())
 }
 
 /// `/metrics/resource` from a summary.

@@ -3,29 +3,42 @@
 use std::fs;
 use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
-use std::path::Path;
+use std::path::{Path, PathBuf};
+
+/// Why a path of the node cannot be a volume.
+#[derive(Debug, thiserror::Error)]
+pub enum HostPathError {
+    #[error("hostPath type check failed: {source}")]
+    Inspect { source: io::Error },
+    #[error("hostPath type check failed: {path} is not {expected}")]
+    WrongType { path: PathBuf, expected: &'static str },
+    #[error("cannot create {path}: {source}")]
+    Create { path: PathBuf, source: io::Error },
+    #[error("{kind} is an invalid volume type")]
+    UnknownType { kind: String },
+}
 
 /// Checks `path` against the type of a hostPath volume and makes what the type allows to be made.
 ///
 /// # Errors
 /// The text of the `FailedMount` event, worded as Kubernetes does.
-pub fn prepare(path: &Path, kind: &str) -> Result<(), String> {
-    let shown = path.display();
+pub fn prepare(path: &Path, kind: &str) -> Result<(), HostPathError> {
     let found = match fs::metadata(path) {
         Ok(meta) => Some(meta),
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => return Err(format!("hostPath type check failed: {error}")),
+        Err(error) => return Err(HostPathError::Inspect { source: error }),
     };
-    let wrong = |what: &str| Err(format!("hostPath type check failed: {shown} is not {what}"));
+    let not_created = |source| HostPathError::Create { path: path.to_owned(), source };
+    let wrong = |expected| Err(HostPathError::WrongType { path: path.to_owned(), expected });
     match (kind, found) {
-        ("", None) => fs::create_dir_all(path).map_err(|e| format!("cannot create {shown}: {e}")),
+        ("", None) => fs::create_dir_all(path).map_err(not_created),
         ("", Some(_)) => Ok(()),
-        ("DirectoryOrCreate", None) => fs::create_dir_all(path)
-            .and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o755)))
-            .map_err(|e| format!("cannot create {shown}: {e}")),
-        ("FileOrCreate", None) => fs::File::create_new(path)
-            .and_then(|file| file.set_permissions(fs::Permissions::from_mode(0o644)))
-            .map_err(|e| format!("cannot create {shown}: {e}")),
+        ("DirectoryOrCreate", None) => {
+            fs::create_dir_all(path).and_then(|()| fs::set_permissions(path, fs::Permissions::from_mode(0o755))).map_err(not_created)
+        }
+        ("FileOrCreate", None) => {
+            fs::File::create_new(path).and_then(|file| file.set_permissions(fs::Permissions::from_mode(0o644))).map_err(not_created)
+        }
         ("DirectoryOrCreate" | "Directory", Some(meta)) if meta.is_dir() => Ok(()),
         ("FileOrCreate" | "File", Some(meta)) if meta.is_file() => Ok(()),
         ("Socket", Some(meta)) if meta.file_type().is_socket() => Ok(()),
@@ -36,7 +49,7 @@ pub fn prepare(path: &Path, kind: &str) -> Result<(), String> {
         ("Socket", _) => wrong("a socket file"),
         ("CharDevice", _) => wrong("a character device"),
         ("BlockDevice", _) => wrong("a block device"),
-        (other, _) => Err(format!("{other} is an invalid volume type")),
+        (other, _) => Err(HostPathError::UnknownType { kind: other.to_owned() }),
     }
 }
 
@@ -48,13 +61,16 @@ mod tests {
     fn types_are_checked_and_made() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name: &str| dir.path().join(name);
-        assert!(prepare(&at("x"), "Directory").unwrap_err().ends_with("is not a directory"));
+        assert!(prepare(&at("x"), "Directory").unwrap_err().to_string().ends_with("is not a directory"));
         prepare(&at("x/y"), "DirectoryOrCreate").unwrap();
         prepare(&at("f"), "FileOrCreate").unwrap();
         prepare(&at("f"), "File").unwrap();
         prepare(&at("new"), "").unwrap();
         assert!(at("new").is_dir());
-        assert!(prepare(&at("f"), "Directory").is_err() && prepare(&at("f"), "Socket").unwrap_err().ends_with("is not a socket file"));
+        assert!(
+            prepare(&at("f"), "Directory").is_err()
+                && prepare(&at("f"), "Socket").unwrap_err().to_string().ends_with("is not a socket file")
+        );
         prepare(Path::new("/dev/null"), "CharDevice").unwrap();
     }
 }

@@ -17,7 +17,8 @@ use nix::sys::stat::{Mode, fchmod, fstat, mkdirat};
 use trierarch_runtime::resolve::open_below;
 use trierarch_runtime::trees;
 
-use self::payload::{Payload, PayloadInput};
+use self::host_path::HostPathError;
+use self::payload::{Payload, PayloadError, PayloadInput};
 use super::quantity;
 
 /// What comes from the API for one pod: a ConfigMap or Secret has 1 MiB at most.
@@ -57,8 +58,24 @@ pub fn from_api(volume: &Volume) -> bool {
 pub struct VolumeProblem {
     /// The volume's name.
     pub volume: String,
-    /// What is wrong.
     pub message: String,
+}
+
+/// Why one volume cannot be set up.
+#[derive(Debug, thiserror::Error)]
+enum VolumeError {
+    #[error(transparent)]
+    Payload(#[from] PayloadError),
+    #[error("the pod's files from ConfigMaps, Secrets and fields have more than {} MiB together", API_BYTES_MAX >> 20)]
+    TooLarge,
+    #[error("cannot make {path}: {source}")]
+    Make { path: PathBuf, source: io::Error },
+    #[error("cannot write {path}: {source}")]
+    Write { path: PathBuf, source: io::Error },
+    #[error(transparent)]
+    HostPath(#[from] HostPathError),
+    #[error("no volume plugin matched name {name:?}")]
+    UnsupportedKind { name: String },
 }
 
 /// Whether all that was made for the pod is still there: what is kept in memory is lost with the node.
@@ -83,7 +100,7 @@ pub fn set_up(dirs: &VolumeDirs, input: &PayloadInput<'_>, version: &str, memory
     for volume in spec.volumes.iter().flatten() {
         match set_up_one(dirs, volume, input, version, (group, memory_limit), &mut room) {
             Ok(new) => changed |= new,
-            Err(message) => problems.push(VolumeProblem { volume: volume.name.clone(), message }),
+            Err(error) => problems.push(VolumeProblem { volume: volume.name.clone(), message: error.to_string() }),
         }
     }
     if problems.is_empty() { Ok(changed) } else { Err(problems) }
@@ -96,7 +113,7 @@ pub fn refresh(dirs: &VolumeDirs, input: &PayloadInput<'_>, version: &str) -> bo
     let mut changed = false;
     let mut room = API_BYTES_MAX;
     for volume in spec.volumes.iter().flatten() {
-        if let Some(Ok(files)) = payload::payload(volume, input).map(|files| files.and_then(|files| take_room(files, &mut room))) {
+        if let Some(Ok(files)) = payload::payload(volume, input).map(|files| take_room(files?, &mut room)) {
             changed |= atomic::write(&dirs.path(volume), &files, version, group).unwrap_or_else(|error| {
                 tracing::warn!(volume = volume.name, %error, "Could not refresh a volume");
                 false
@@ -112,11 +129,9 @@ fn fs_group(pod: &Pod) -> Option<u32> {
 }
 
 /// Counts a volume's files against what the pod's volumes may have: one ConfigMap can be shown under any number of names.
-fn take_room(files: Payload, room: &mut usize) -> Result<Payload, String> {
+fn take_room(files: Payload, room: &mut usize) -> Result<Payload, VolumeError> {
     let bytes: usize = files.iter().map(|(path, file)| path.len() + file.data.len()).sum();
-    *room = room.checked_sub(bytes).ok_or_else(|| {
-        format!("the pod's files from ConfigMaps, Secrets and fields have more than {} MiB together", API_BYTES_MAX >> 20)
-    })?;
+    *room = room.checked_sub(bytes).ok_or(VolumeError::TooLarge)?;
     Ok(files)
 }
 
@@ -127,12 +142,12 @@ fn set_up_one(
     version: &str,
     (group, memory_limit): (Option<u32>, Option<i64>),
     room: &mut usize,
-) -> Result<bool, String> {
+) -> Result<bool, VolumeError> {
     let path = dirs.path(volume);
     if let Some(files) = payload::payload(volume, input) {
         let files = take_room(files?, room)?;
-        make_dir(&path, 0o755, group).map_err(|e| format!("cannot make {}: {e}", path.display()))?;
-        return atomic::write(&path, &files, version, group).map_err(|e| format!("cannot write {}: {e}", path.display()));
+        make_dir(&path, 0o755, group).map_err(|source| VolumeError::Make { path: path.clone(), source })?;
+        return atomic::write(&path, &files, version, group).map_err(|source| VolumeError::Write { path, source });
     }
     if let Some(host) = &volume.host_path {
         host_path::prepare(&path, host.type_.as_deref().unwrap_or_default())?;
@@ -142,9 +157,9 @@ fn set_up_one(
         let limit = empty.size_limit.as_ref().map(quantity::units).filter(|l| *l > 0);
         return empty_dir(&path, empty.medium.as_deref() == Some("Memory"), limit.into_iter().chain(memory_limit).min(), group)
             .map(|()| false)
-            .map_err(|e| format!("cannot make {}: {e}", path.display()));
+            .map_err(|source| VolumeError::Make { path: path.clone(), source });
     }
-    Err(format!("no volume plugin matched name {:?}", volume.name))
+    Err(VolumeError::UnsupportedKind { name: volume.name.clone() })
 }
 
 fn empty_dir(path: &Path, memory: bool, limit: Option<i64>, group: Option<u32>) -> io::Result<()> {

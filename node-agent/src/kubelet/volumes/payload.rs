@@ -6,10 +6,9 @@ use std::collections::btree_map::Entry;
 use bytes::Bytes;
 use k8s_openapi::api::core::v1::{DownwardAPIVolumeFile, KeyToPath, Pod, PodSpec, Volume};
 
-use crate::kubelet::downward::{self, NodeFacts};
+use crate::kubelet::downward::{self, DownwardError, NodeFacts};
 use crate::kubelet::sources::Sources;
 
-/// One file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct File {
     /// Its content; files of one source share it.
@@ -35,7 +34,6 @@ pub struct TokenRequest {
 /// What payloads are made from.
 #[derive(Clone, Copy)]
 pub struct PayloadInput<'a> {
-    /// The pod.
     pub pod: &'a Pod,
     /// What it refers to.
     pub sources: &'a Sources,
@@ -43,6 +41,28 @@ pub struct PayloadInput<'a> {
     pub facts: &'a NodeFacts,
     /// Tokens that were issued for the pod.
     pub tokens: &'a BTreeMap<TokenRequest, String>,
+}
+
+/// Why a volume's files cannot be put together.
+#[derive(Debug, thiserror::Error)]
+pub enum PayloadError {
+    #[error("{kind} {name:?} not found")]
+    ObjectNotFound { kind: &'static str, name: String },
+    #[error("references non-existent secret key: {key}")]
+    SecretKey { key: String },
+    #[error("configmap references non-existent config key: {key} (in {namespace}/{name})")]
+    ConfigMapKey { key: String, namespace: String, name: String },
+    #[error("container {name} not found")]
+    ContainerNotFound { name: String },
+    #[error(transparent)]
+    Downward(#[from] DownwardError),
+    #[error("failed to fetch token: the token is not issued yet")]
+    TokenNotIssued,
+    #[error("projected volume source is not supported")]
+    UnsupportedSource,
+    /// Every source of a projected volume that failed.
+    #[error("{}", .problems.iter().map(ToString::to_string).collect::<Vec<_>>().join(", "))]
+    Projection { problems: Vec<PayloadError> },
 }
 
 const DEFAULT_MODE: u32 = 0o644;
@@ -66,7 +86,7 @@ pub fn token_requests(spec: &PodSpec) -> Vec<TokenRequest> {
 ///
 /// # Errors
 /// Something that is not optional is missing; the text is the message of the `FailedMount` event.
-pub fn payload(volume: &Volume, input: &PayloadInput<'_>) -> Option<Result<Payload, String>> {
+pub fn payload(volume: &Volume, input: &PayloadInput<'_>) -> Option<Result<Payload, PayloadError>> {
     let namespace = input.pod.metadata.namespace.as_deref().unwrap_or_default();
     if let Some(source) = &volume.config_map {
         let mode = mode(source.default_mode);
@@ -90,7 +110,7 @@ fn projected(
     default_mode: u32,
     namespace: &str,
     input: &PayloadInput<'_>,
-) -> Result<Payload, String> {
+) -> Result<Payload, PayloadError> {
     let mut all = Payload::new();
     let mut problems = Vec::new();
     for source in sources {
@@ -105,17 +125,17 @@ fn projected(
                 TokenRequest { audience: s.audience.clone().unwrap_or_default(), expiration_seconds: s.expiration_seconds.unwrap_or(3600) };
             match input.tokens.get(&wanted) {
                 Some(token) => Ok(Payload::from([(s.path.clone(), token_file(token, default_mode, input.pod))])),
-                None => Err("failed to fetch token: the token is not issued yet".to_owned()),
+                None => Err(PayloadError::TokenNotIssued),
             }
         } else {
-            Err("projected volume source is not supported".to_owned())
+            Err(PayloadError::UnsupportedSource)
         };
         match part {
             Ok(part) => all.extend(part),
             Err(problem) => problems.push(problem),
         }
     }
-    if problems.is_empty() { Ok(all) } else { Err(problems.join(", ")) }
+    if problems.is_empty() { Ok(all) } else { Err(PayloadError::Projection { problems }) }
 }
 
 /// A token is readable by the pod's user only: by its owner, or through the pod's group.
@@ -141,16 +161,16 @@ fn common_user(spec: &PodSpec) -> Option<i64> {
 
 fn keyed(
     data: Option<BTreeMap<String, Vec<u8>>>,
-    kind: &str,
+    kind: &'static str,
     name: &str,
     namespace: &str,
     items: Option<&[KeyToPath]>,
     default_mode: u32,
     optional: Option<bool>,
-) -> Result<Payload, String> {
+) -> Result<Payload, PayloadError> {
     let optional = optional == Some(true);
     let Some(data) = data else {
-        return if optional { Ok(Payload::new()) } else { Err(format!("{kind} {name:?} not found")) };
+        return if optional { Ok(Payload::new()) } else { Err(PayloadError::ObjectNotFound { kind, name: name.to_owned() }) };
     };
     let data: BTreeMap<String, Bytes> = data.into_iter().map(|(key, value)| (key, Bytes::from(value))).collect();
     let file = |data: &Bytes, mode: u32| File { data: data.clone(), mode, uid: None };
@@ -164,8 +184,14 @@ fn keyed(
                         out.insert(item.path.clone(), file(value, item.mode.map_or(default_mode, |m| mode(Some(m)))));
                     }
                     None if optional => {}
-                    None if kind == "secret" => return Err(format!("references non-existent secret key: {}", item.key)),
-                    None => return Err(format!("configmap references non-existent config key: {} (in {namespace}/{name})", item.key)),
+                    None if kind == "secret" => return Err(PayloadError::SecretKey { key: item.key.clone() }),
+                    None => {
+                        return Err(PayloadError::ConfigMapKey {
+                            key: item.key.clone(),
+                            namespace: namespace.to_owned(),
+                            name: name.to_owned(),
+                        });
+                    }
                 }
             }
             Ok(out)
@@ -173,7 +199,7 @@ fn keyed(
     }
 }
 
-fn downward_files(items: &[DownwardAPIVolumeFile], default_mode: u32, input: &PayloadInput<'_>) -> Result<Payload, String> {
+fn downward_files(items: &[DownwardAPIVolumeFile], default_mode: u32, input: &PayloadInput<'_>) -> Result<Payload, PayloadError> {
     let spec = input.pod.spec.as_ref();
     // Many files may show all annotations, which are large.
     let mut fields: BTreeMap<&str, Bytes> = BTreeMap::new();
@@ -189,7 +215,7 @@ fn downward_files(items: &[DownwardAPIVolumeFile], default_mode: u32, input: &Pa
                 let name = selector.container_name.as_deref().unwrap_or_default();
                 let container = spec
                     .and_then(|s| s.containers.iter().chain(s.init_containers.iter().flatten()).find(|c| c.name == name))
-                    .ok_or_else(|| format!("container {name} not found"))?;
+                    .ok_or_else(|| PayloadError::ContainerNotFound { name: name.to_owned() })?;
                 downward::resource(container, selector, input.facts)?.into()
             } else {
                 Bytes::new()
@@ -220,7 +246,7 @@ mod tests {
         };
         let tokens = BTreeMap::from([(TokenRequest { audience: String::new(), expiration_seconds: 3607 }, "jwt".to_owned())]);
         let input = PayloadInput { pod: &pod, sources: &sources, facts: &NodeFacts::default(), tokens: &tokens };
-        let files = payload(&volume, &input).unwrap()?;
+        let files = payload(&volume, &input).unwrap().map_err(|error| error.to_string())?;
         Ok(files.into_iter().map(|(path, f)| (path, (String::from_utf8(f.data.to_vec()).unwrap(), f.mode))).collect())
     }
 
