@@ -81,7 +81,7 @@ case ${1:-} in
   env)
     if [ ! -e "$archive_dir/librocksdb.a" ]; then
       mkdir -p "$(dirname "$archive_dir")"
-      # one builder at a time; whoever waited finds it done
+      # one builder at a time; one that waited finds it done
       exec 9>"$archive_dir.lock"; flock 9
       [ -e "$archive_dir/librocksdb.a" ] || build 9>&-
     fi

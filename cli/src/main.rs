@@ -197,7 +197,7 @@ fn image(args: verbs::image::Args) -> anyhow::Result<()> {
     let data_dir = std::path::absolute(&args.data_dir)?;
     match args.action {
         Action::Build(_) => data_dir::ready(&data_dir)?,
-        // they store archives, which can lie anywhere; whoever needs more says what is in the way
+        // they store archives, which can lie anywhere; a verb that needs more says what is in the way
         Action::Pull(_) | Action::Import { .. } => drop(data_dir::ready(&data_dir)),
         _ => {}
     }

@@ -18,7 +18,7 @@ fn store(master: &Master) -> Store {
     Store::open(master.dir.join("images")).unwrap()
 }
 
-/// A cluster whose masters have directories of their own, and somebody who may push.
+/// A cluster whose masters have directories of their own, and a user who may push.
 struct World {
     dir: TempDir,
     bundle: Bundle,

@@ -106,7 +106,7 @@ async fn experiments_do_what_they_say_and_end_by_themselves() {
     let refused = group.refused("fault clear 77 --master 1");
     assert!(refused.contains("faults \"77\" not found"), "{refused}");
 
-    // whoever may look may not experiment
+    // a user who may look may not experiment
     let viewer = group.operator.bundle.cluster.issue(&LeafRequest::client("viewer", None), jiff::Timestamp::now()).unwrap();
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "raft-viewer"},
         "rules": [{"nonResourceURLs": ["/raft/v1/*"], "verbs": ["get"]}]});

@@ -47,7 +47,7 @@ async fn a_cluster_is_saved_lost_and_brought_back() {
     assert!(refused.contains("this member leads already"), "{refused}");
     succeeds(&operator.raft(&second, &["step-down"]));
 
-    // whoever may look may not save or operate
+    // a user who may look may not save or operate
     let viewer = operator.bundle.cluster.issue(&LeafRequest::client("viewer", None), jiff::Timestamp::now()).unwrap();
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": "raft-viewer"},
         "rules": [{"nonResourceURLs": ["/raft/v1/*"], "verbs": ["get"]}]});

@@ -65,7 +65,7 @@ pub fn recover(data_dir: &Path) -> anyhow::Result<Survivor> {
     let mut bundle = pki::load_bundle(data_dir)?.with_context(|| format!("{} holds no master", data_dir.display()))?;
     bundle.cluster_id = uuid::Uuid::new_v4().to_string();
     let survivor = recover::recover(&store_dir(data_dir), &bundle.cluster_id)?;
-    // whoever is interrupted here recovers once more
+    // a recovery that is interrupted here is run once more
     pki::save_bundle(data_dir, &bundle)?;
     join::save_membership(data_dir, &Membership { id: survivor.node_id, joined: true })?;
     Ok(survivor)

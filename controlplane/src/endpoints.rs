@@ -90,7 +90,7 @@ async fn write(cluster: &dyn Cluster, resource: &GroupResource, wanted: &Value) 
     let outcome = if stored.is_some() { cluster.update(&key, next).await } else { cluster.create(resource, "default", next).await };
     match outcome {
         Err(error) if !matches!(error.reason, Reason::Conflict | Reason::AlreadyExists) => Err(error),
-        // whoever was faster is looked at again at the next tick
+        // a write that was faster is looked at again at the next tick
         _ => Ok(()),
     }
 }

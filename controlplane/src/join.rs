@@ -200,7 +200,7 @@ pub struct Door {
 }
 
 impl Door {
-    /// Admits whoever proves `token`, the bundle's.
+    /// Admits a master that proves `token`, the bundle's.
     pub fn new(store: Store, bundle: Bundle, token: JoinToken) -> Arc<Self> {
         Arc::new(Self { store, bundle, token })
     }

@@ -246,7 +246,7 @@ async fn serve_with(store: &Store, listener: TcpListener, identified: Identified
             outcome?;
             None
         }
-        // whoever started this process starts it again, from what is on the disk
+        // the supervisor starts it again, from what is on the disk
         reason = store.stopped() => Some(reason),
     };
     tracing::info!("Ending");

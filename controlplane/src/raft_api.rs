@@ -85,7 +85,7 @@ async fn backup(request: HttpRequest, api: web::Data<RaftApi>) -> HttpResponse {
     let (chunks, queued) = tokio::sync::mpsc::channel(CHUNKS_WAITING_MAX);
     tokio::task::spawn_blocking(move || {
         for chunk in backup {
-            // whoever asked may have gone
+            // the caller may have gone
             if chunks.blocking_send(chunk).is_err() {
                 return;
             }

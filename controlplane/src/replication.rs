@@ -122,7 +122,7 @@ impl Replication {
         }
     }
 
-    /// Agrees on what `decide` says knowing what is agreed on; it is asked again when somebody else was faster.
+    /// Agrees on what `decide` says knowing what is agreed on; it is asked again when another master was faster.
     async fn agree(&self, decide: impl Fn(&View) -> Vec<Change> + Send) -> anyhow::Result<Vec<Change>> {
         let mut view = self.raft.view();
         loop {
@@ -389,7 +389,7 @@ impl Replication {
             let key = agreed::key(name);
             let Some(record) = view.get(&key) else { continue };
             let guards = vec![Guard::Revision { key: key.clone(), revision: record.revision }];
-            // somebody else may have been faster
+            // another master may have been faster
             let _refused =
                 self.raft.txn(Txn { id: TxnId::random(), guards, ops: vec![Op::Delete { key }], cause: cause() }, WRITE_TIMEOUT).await?;
         }

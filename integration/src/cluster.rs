@@ -334,12 +334,12 @@ impl Cluster {
     /// Waits until a master takes part and has everything that was committed when this was called.
     ///
     /// # Errors
-    /// After `patience`, with what it says of itself.
-    pub fn up_to_date(&self, master: &str, patience: Duration) -> Result<()> {
+    /// After `timeout`, with what it says of itself.
+    pub fn up_to_date(&self, master: &str, timeout: Duration) -> Result<()> {
         let number = |status: &Value, field: &str| status[field].as_u64().unwrap_or(0);
         let status = self.raft_status()?;
         let newest = status.as_object().into_iter().flat_map(|masters| masters.values()).map(|one| number(one, "committed")).max();
-        until("a master that is up to date", patience, || {
+        until("a master that is up to date", timeout, || {
             let status = self.raft_status()?[master].clone();
             let takes_part = matches!(status["role"].as_str(), Some("leader" | "follower"));
             ensure!(takes_part && number(&status, "applied") >= newest.unwrap_or(0), "{newest:?} are committed; {master} says {status}");
@@ -351,11 +351,11 @@ impl Cluster {
     /// Waits until all masters vote and are up to date, and returns who leads.
     ///
     /// # Errors
-    /// After `patience`, with what is still missing.
-    pub fn settled(&self, patience: Duration) -> Result<String> {
+    /// After `timeout`, with what is still missing.
+    pub fn settled(&self, timeout: Duration) -> Result<String> {
         let masters = self.masters()?;
-        masters.iter().try_for_each(|master| self.up_to_date(master, patience))?;
-        let (leader, _) = until("a group of all masters", patience, || {
+        masters.iter().try_for_each(|master| self.up_to_date(master, timeout))?;
+        let (leader, _) = until("a group of all masters", timeout, || {
             let leader = self.leader()?;
             let members = self.raft_status()?[&leader]["members"].clone();
             let voters = members.as_array().into_iter().flatten().filter(|member| member["role"] == "Voter").count();

@@ -1,4 +1,4 @@
-//! What the masters of a cluster say about elections: how things stand, and what happens while somebody listens.
+//! What the masters of a cluster say about elections: how things stand, and what happens while a client listens.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead as _, BufReader};
@@ -11,18 +11,18 @@ use serde_json::Value;
 /// Who leads, and by whose votes. The same twice means that nobody stood for election in between: a term never goes back, and nobody stands
 /// for election in an old one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reign {
+pub struct Leadership {
     /// The term, in which all masters are.
     pub term: u64,
     /// The number of the master that leads, as all of them say.
     pub leader: u64,
 }
 
-impl Reign {
+impl Leadership {
     /// From what `raft status -o json` prints.
     ///
     /// # Errors
-    /// The masters do not agree, or one of them has voted for somebody else; with what they say.
+    /// The masters do not agree, or one of them has voted for another member; with what they say.
     pub fn read(status: &Value) -> Result<Self> {
         let masters = status.as_object().context("raft status prints an object")?;
         let said: BTreeSet<_> = masters.values().map(|one| (one["term"].as_u64(), one["leader"].as_u64(), one["vote"].as_u64())).collect();
@@ -33,10 +33,10 @@ impl Reign {
     }
 }
 
-/// What has happened since somebody began to listen.
+/// What has happened since a client began to listen.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Account {
-    /// What no reign survives, as the masters said it: votes, elections, leaders of a later term, nobody who leads.
+    /// What no leadership survives, as the masters said it: votes, elections, leaders of a later term, nobody who leads.
     pub upheavals: Vec<String>,
     /// Questions to a peer whether it would vote for the one who asks: heartbeats were missed, and nobody's term rises.
     pub pre_votes: usize,
@@ -49,8 +49,8 @@ pub struct Account {
 }
 
 impl Account {
-    /// Takes down a line of `raft events -f -o json` while this reign should last.
-    pub fn note(&mut self, line: &str, reign: &Reign) {
+    /// Takes down a line of `raft events -f -o json` while this leadership should last.
+    pub fn note(&mut self, line: &str, leadership: &Leadership) {
         let Ok(happening) = serde_json::from_str::<Value>(line) else {
             self.interruptions.push(line.to_owned());
             return;
@@ -64,9 +64,9 @@ impl Account {
             // what the new leader writes afterwards says nothing more
             Some("append" | "commit" | "snapshot") => {}
             Some("vote-asked" | "vote-answered" | "vote-cast" | "leader-gone") => self.upheavals.push(line.to_owned()),
-            Some("leader") if happening["leader"] != reign.leader => self.upheavals.push(line.to_owned()),
+            Some("leader") if happening["leader"] != leadership.leader => self.upheavals.push(line.to_owned()),
             Some("role") if happening["role"] == "candidate" => self.upheavals.push(line.to_owned()),
-            _ if happening["term"] != reign.term => self.upheavals.push(line.to_owned()),
+            _ if happening["term"] != leadership.term => self.upheavals.push(line.to_owned()),
             _ => {}
         }
     }
@@ -95,13 +95,13 @@ impl Listener {
     ///
     /// # Errors
     /// It does not start.
-    pub fn start(command: &mut Command, reign: Reign) -> Result<Self> {
+    pub fn start(command: &mut Command, leadership: Leadership) -> Result<Self> {
         let mut events = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().context("cannot listen to events")?;
         let lines = BufReader::new(events.stdout.take().context("its output is piped")?).lines();
         let account = Arc::new(Mutex::new(Account::default()));
         let shared = Arc::clone(&account);
         // ends with the process that it reads from
-        std::thread::spawn(move || lines.map_while(Result::ok).for_each(|line| lock(&shared).note(&line, &reign)));
+        std::thread::spawn(move || lines.map_while(Result::ok).for_each(|line| lock(&shared).note(&line, &leadership)));
         Ok(Self { events, account })
     }
 
@@ -134,23 +134,23 @@ mod tests {
 
     use super::*;
 
-    const REIGN: Reign = Reign { term: 4, leader: 2 };
+    const LEADERSHIP: Leadership = Leadership { term: 4, leader: 2 };
 
     #[test]
-    fn a_reign_is_what_all_masters_say() {
+    fn a_leadership_is_what_all_masters_say() {
         let says = |term: u64, leader: Option<u64>, vote: u64| json!({"term": term, "leader": leader, "vote": vote});
-        let check = |second: Value, expected: Option<Reign>| {
-            assert_eq!(Reign::read(&json!({"m1": says(4, Some(2), 2), "m2": second})).ok(), expected);
+        let check = |second: Value, expected: Option<Leadership>| {
+            assert_eq!(Leadership::read(&json!({"m1": says(4, Some(2), 2), "m2": second})).ok(), expected);
         };
-        check(says(4, Some(2), 2), Some(REIGN));
+        check(says(4, Some(2), 2), Some(LEADERSHIP));
         check(says(5, Some(2), 2), None);
         check(says(4, None, 2), None);
         check(says(4, Some(2), 1), None);
         check(json!({"error": "does not answer"}), None);
-        assert!(Reign::read(&json!({})).is_err());
+        assert!(Leadership::read(&json!({})).is_err());
     }
 
-    /// An event with its fields, and whether no reign survives it.
+    /// An event with its fields, and whether no leadership survives it.
     #[track_caller]
     fn check(event: Value, ends: bool) -> Account {
         let mut happening = json!({"atMs": 1.5, "timeUnixMs": 1, "nodeId": 3, "term": 4});
@@ -158,13 +158,13 @@ mod tests {
             happening[field] = value.clone();
         }
         let mut account = Account::default();
-        account.note(&happening.to_string(), &REIGN);
+        account.note(&happening.to_string(), &LEADERSHIP);
         assert_eq!(!account.upheavals.is_empty(), ends, "{happening}");
         account
     }
 
     #[test]
-    fn what_ends_a_reign_is_told_from_what_does_not() {
+    fn what_ends_a_leadership_is_told_from_what_does_not() {
         check(json!({"event": "commit", "committed": 7}), false);
         check(json!({"event": "vote", "candidate": 2, "granted": true}), false);
         check(json!({"event": "leader", "leader": 2}), false);
@@ -179,13 +179,13 @@ mod tests {
     }
 
     #[test]
-    fn what_nearly_ends_a_reign_is_counted() {
+    fn what_nearly_ends_a_leadership_is_counted() {
         assert_eq!(check(json!({"event": "vote-asked", "term": 5, "peer": 1, "preVote": true}), false).pre_votes, 1);
         assert_eq!(check(json!({"event": "vote-cast", "term": 5, "candidate": 1, "preVote": true, "granted": true}), false).pre_votes, 0);
         assert_eq!(check(json!({"event": "heartbeat-missed", "peer": 2}), false).missed, BTreeMap::from([(3, 1)]));
         assert_eq!(check(json!({"event": "lost", "count": 12}), false).lost, 12);
         let mut account = Account::default();
-        account.note("m2  the connection ended", &REIGN);
+        account.note("m2  the connection ended", &LEADERSHIP);
         assert_eq!((account.interruptions.len(), account.upheavals.len()), (1, 0));
     }
 }

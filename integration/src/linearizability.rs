@@ -2,7 +2,7 @@
 //! before something else began.
 //!
 //! [`Record`] takes down calls and answers as they happen, [`Record::check`] judges them. The judge is stateright's tester. It tries orders
-//! without remembering which it has tried, so whoever writes should leave an object after some dozens of calls and go on to the next:
+//! without remembering which it has tried, so a client that writes should leave an object after some dozens of calls and go on to the next:
 //! a whole is linearizable if each object is, so nothing is lost by that, and a million calls are judged as fast as they were made.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -132,11 +132,11 @@ impl Record {
         self.objects.entry(object).or_default().push(moment);
     }
 
-    /// Judges every object. The tester may need very long to be sure that no order explains what was seen, so each object has `patience`.
+    /// Judges every object. The tester may need very long to be sure that no order explains what was seen, so each object has `timeout`.
     ///
     /// # Errors
     /// The objects of which no order was found, each with all that happened to it.
-    pub fn check(&self, patience: Duration) -> Result<Judged, Vec<String>> {
+    pub fn check(&self, timeout: Duration) -> Result<Judged, Vec<String>> {
         let (mut judged, mut violations) = (Judged::default(), Vec::new());
         for (object, moments) in &self.objects {
             let fates = fates(moments);
@@ -145,8 +145,8 @@ impl Record {
             judged.unknown +=
                 moments.iter().filter(|moment| matches!(moment, Moment::Began { call, .. } if !fates.contains_key(call))).count();
             // what nobody saw may never have taken effect; that is so most of the time, and tried much faster
-            let explained = judge(tester(moments, &fates, &seen(moments)), patience);
-            let explained = explained.or_else(|_| judge(tester(moments, &fates, &written(moments)), patience));
+            let explained = judge(tester(moments, &fates, &seen(moments)), timeout);
+            let explained = explained.or_else(|_| judge(tester(moments, &fates, &written(moments)), timeout));
             if let Err(why) = explained {
                 violations.push(format!("{object}: {why}\n{}", tell(moments)));
             }
@@ -171,7 +171,7 @@ fn fates(moments: &[Moment]) -> BTreeMap<usize, Fate> {
     moments.iter().filter_map(fate).collect()
 }
 
-/// Every number that somebody has seen.
+/// Every number that a client has seen.
 fn seen(moments: &[Moment]) -> BTreeSet<u64> {
     let numbers = moments.iter().map(|moment| match moment {
         Moment::Ended { seen: Seen::Value(value), .. } => Some(*value),
@@ -189,7 +189,7 @@ fn number(operation: Operation) -> Option<u64> {
     }
 }
 
-/// Every number that somebody has tried to write.
+/// Every number that a client has tried to write.
 fn written(moments: &[Moment]) -> BTreeSet<u64> {
     let numbers = moments.iter().map(|moment| match moment {
         Moment::Began { operation, .. } => number(*operation),
@@ -198,7 +198,7 @@ fn written(moments: &[Moment]) -> BTreeSet<u64> {
     numbers.flatten().collect()
 }
 
-/// Who acts. A call of unknown outcome stays open, so whoever made it goes on as somebody else; the tester tries those last.
+/// Who acts. A call of unknown outcome stays open, so its author goes on as another client; the tester tries those last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Actor {
     Client(usize),
@@ -234,15 +234,15 @@ fn tester(
     Ok(tester)
 }
 
-fn judge(tester: Result<LinearizabilityTester<Actor, Object>, String>, patience: Duration) -> Result<(), String> {
+fn judge(tester: Result<LinearizabilityTester<Actor, Object>, String>, timeout: Duration) -> Result<(), String> {
     let tester = tester?;
     let (tell, told) = mpsc::channel();
     // the tester cannot be interrupted: a thread that takes too long is left to itself
     std::thread::spawn(move || tell.send(tester.is_consistent()));
-    match told.recv_timeout(patience) {
+    match told.recv_timeout(timeout) {
         Ok(true) => Ok(()),
         Ok(false) => Err("no order explains".to_owned()),
-        Err(_) => Err(format!("no order was found in {} s that explains", patience.as_secs())),
+        Err(_) => Err(format!("no order was found in {} s that explains", timeout.as_secs())),
     }
 }
 

@@ -70,9 +70,9 @@ impl Traces {
     /// Kills every process of the cluster `name`, as a power cut does, and waits until they are gone.
     ///
     /// # Errors
-    /// With those that are left after `patience`.
-    pub fn end_processes(name: &str, patience: Duration) -> Result<()> {
-        until("the end of every process", patience, || {
+    /// With those that are left after `timeout`.
+    pub fn end_processes(name: &str, timeout: Duration) -> Result<()> {
+        until("the end of every process", timeout, || {
             let processes = Self::of(name).processes;
             for process in &processes {
                 let pid = process.split(' ').next().and_then(|pid| pid.parse().ok()).map(Pid::from_raw);

@@ -62,7 +62,7 @@ impl Traffic {
     ///
     /// # Errors
     /// When a client does not start, or is not answered in time.
-    pub fn start(cluster: &Cluster, nodes: &[&str], patience: Duration) -> Result<Self> {
+    pub fn start(cluster: &Cluster, nodes: &[&str], time_limit: Duration) -> Result<Self> {
         for node in nodes {
             cluster.create(&json!({
                 "apiVersion": "v1", "kind": "Pod", "metadata": {"name": pod(node), "labels": {"app": "client"}},
@@ -75,7 +75,7 @@ impl Traffic {
         }
         let traffic = Self { nodes: nodes.iter().map(|node| (*node).to_owned()).collect() };
         for node in nodes {
-            traffic.goes_on(cluster, node, 2, patience)?;
+            traffic.goes_on(cluster, node, 2, time_limit)?;
         }
         Ok(traffic)
     }
@@ -96,10 +96,10 @@ impl Traffic {
     /// Waits until the client on a node has been answered `count` more times both ways.
     ///
     /// # Errors
-    /// When it has not after `patience`.
-    pub fn goes_on(&self, cluster: &Cluster, node: &str, count: u64, patience: Duration) -> Result<()> {
+    /// When it has not after `time_limit`.
+    pub fn goes_on(&self, cluster: &Cluster, node: &str, count: u64, time_limit: Duration) -> Result<()> {
         let from = self.counts(cluster, node).unwrap_or_default();
-        until("answers", patience, || {
+        until("answers", time_limit, || {
             let now = self.counts(cluster, node)?;
             let enough = now.by_address >= from.by_address + count && now.by_name >= from.by_name + count;
             ensure!(enough, "on {node} {from:?} became {now:?}:\n{}", self.failures(cluster, node));

@@ -16,18 +16,18 @@ pub fn now() -> Instant {
 /// Calls `look` until it returns something, and returns that with the time it took.
 ///
 /// # Errors
-/// After `patience`, with what was waited for and what was seen last.
-pub fn until<T>(what: &str, patience: Duration, mut look: impl FnMut() -> Result<T>) -> Result<(T, Duration)> {
+/// After `timeout`, with what was waited for and what was seen last.
+pub fn until<T>(what: &str, timeout: Duration, mut look: impl FnMut() -> Result<T>) -> Result<(T, Duration)> {
     let start = now();
     loop {
         let seen = match look() {
             Ok(value) => return Ok((value, start.elapsed())),
             Err(error) => error,
         };
-        if start.elapsed() > patience {
-            bail!("waited {} s for {what}; last seen: {seen:#}", patience.as_secs());
+        if start.elapsed() > timeout {
+            bail!("waited {} s for {what}; last seen: {seen:#}", timeout.as_secs());
         }
-        #[expect(clippy::disallowed_methods, reason = "polls another process, bounded by `patience`")]
+        #[expect(clippy::disallowed_methods, reason = "polls another process, bounded by `timeout`")]
         std::thread::sleep(LOOK_INTERVAL);
     }
 }

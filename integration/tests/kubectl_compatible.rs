@@ -163,7 +163,7 @@ const CHANGES: &[&str] = &[
     "delete deploy/web svc/front --wait=false",
 ];
 
-/// What others have written, for the terminal of whoever looks.
+/// What others have written, for the terminal of the user.
 const LOUD: &str = r#"{"apiVersion":"v1","kind":"List","items":[
     {"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":"loud","annotations":{"a":"x\u001b[31my\rz"}},"data":{"k":"\u001b[0m"}},
     {"apiVersion":"v1","kind":"Event","metadata":{"name":"loud","namespace":"default"},"type":"Normal","reason":"x\u001b[1m",

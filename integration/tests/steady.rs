@@ -19,7 +19,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use trierarch_integration::busy::{Busy, load_average};
 use trierarch_integration::cluster::Cluster;
-use trierarch_integration::elections::{Listener, Reign};
+use trierarch_integration::elections::{Leadership, Listener};
 use trierarch_integration::load::Load;
 use trierarch_integration::stalls::Stalls;
 use trierarch_integration::wait::{now, until};
@@ -108,10 +108,10 @@ fn attempt(options: &Options) -> Result<()> {
     let loaded = now();
     until("every client writes", TIMEOUT, || load.everybody_wrote(SETTLED, loaded))?;
 
-    let reign = Reign::read(&cluster.raft_status()?)?;
-    let mut listener = Listener::start(&mut cluster.trierarch(&["raft", "events", "-f", "-o", "json"]), reign.clone())?;
+    let leadership = Leadership::read(&cluster.raft_status()?)?;
+    let mut listener = Listener::start(&mut cluster.trierarch(&["raft", "events", "-f", "-o", "json"]), leadership.clone())?;
     let (busy, began) = (Busy::every_core()?, now());
-    println!("     master {} leads in term {}; load average {:.1}", reign.leader, reign.term, load_average()?);
+    println!("     master {} leads in term {}; load average {:.1}", leadership.leader, leadership.term, load_average()?);
     let period = Duration::from_secs_f64(options.minutes * 60.0);
     let mut reported = began;
     while began.elapsed() < period {
@@ -146,9 +146,9 @@ fn attempt(options: &Options) -> Result<()> {
         account.summary()
     );
     println!("     {}", findings.judge()?);
-    ensure!(account.upheavals.is_empty(), "the reign of {reign:?} did not last:\n{}", account.upheavals.join("\n"));
-    let after = Reign::read(&status)?;
-    ensure!(after == reign, "{reign:?} has become {after:?}");
+    ensure!(account.upheavals.is_empty(), "the leadership of {leadership:?} did not last:\n{}", account.upheavals.join("\n"));
+    let after = Leadership::read(&status)?;
+    ensure!(after == leadership, "{leadership:?} has become {after:?}");
     ensure!(percent >= BUSY_PERCENT_MIN, "the cores were busy for {percent:.1} % of the time only");
     cluster.down()?;
     Ok(())

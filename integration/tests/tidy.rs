@@ -115,7 +115,10 @@ fn a_path_is_found_alone_and_in_a_list() {
 }
 
 /// Where the source of a crate is, the file at its top, how others would import it, and the files above it, which may.
-const TOPS: &[(&str, &str, &[&str], &[&str])] = &[("raft/src", "store", &["store", "Store"], &["lib"]), ("controlplane/apiserver/src", "dispatch", &["dispatch"], &["lib", "connection/mod"])];
+const TOPS: &[(&str, &str, &[&str], &[&str])] = &[
+    ("raft/src", "store", &["store", "Store"], &["lib"]),
+    ("controlplane/apiserver/src", "dispatch", &["dispatch"], &["lib", "connection/mod"]),
+];
 
 /// The file at the top of a crate knows all others. What they need of it belongs in a file below them, or all of them are one circle.
 #[test]

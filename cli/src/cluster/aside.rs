@@ -1,4 +1,4 @@
-//! Data that nobody can use is set aside, never deleted: somebody may know how to read it.
+//! Data that nobody can use is set aside, never deleted: a user may know how to read it.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Whoever called `sudo trierarch up`. The cluster is his, and he can read nothing in the data directory: he gets a kubeconfig at home.
+//! The user who called `sudo trierarch up`. The cluster is his, and he can read nothing in the data directory: he gets a kubeconfig at home.
 
 use std::fs;
 use std::io::{self, Write as _};

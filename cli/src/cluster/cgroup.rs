@@ -112,8 +112,8 @@ fn directories(root: &Path, path: &str) -> Vec<PathBuf> {
 /// Removes a cgroup with everything below it, waiting for processes that are just ending.
 ///
 /// # Errors
-/// Naming the first directory that stays after `patience`.
-pub async fn remove(path: &str, patience: Duration) -> anyhow::Result<()> {
+/// Naming the first directory that stays after `timeout`.
+pub async fn remove(path: &str, timeout: Duration) -> anyhow::Result<()> {
     let root = Path::new(TOP);
     let removed = async {
         // the kernel lets go of an ended process a moment after its parent has seen it
@@ -129,14 +129,14 @@ pub async fn remove(path: &str, patience: Duration) -> anyhow::Result<()> {
             }
         }
     };
-    if tokio::time::timeout(patience, removed).await.is_err() {
+    if tokio::time::timeout(timeout, removed).await.is_err() {
         let left = directories(root, path);
         anyhow::bail!("cgroup {} is still in use", left.first().map_or_else(|| path.to_owned(), |dir| dir.display().to_string()));
     }
     Ok(())
 }
 
-/// Removes the common parent when whoever leaves was the last one, and lets a container's own processes return to where they were.
+/// Removes the common parent when the caller was the last one, and lets a container's own processes return to where they were.
 pub fn leave() {
     for directory in directories(Path::new(TOP), COMMON).into_iter().filter(|path| path.ends_with(COMMON)) {
         let _still_used = std::fs::remove_dir(directory);

@@ -5,7 +5,7 @@ use std::process::Child;
 use anyhow::bail;
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit, setrlimit};
 
-/// What a service manager gives to whoever asks for nothing (`Spec:` systemd-system.conf, "DefaultLimitNOFILE"). A shell may have given us less,
+/// What a service manager gives to a service that asks for nothing (`Spec:` systemd-system.conf, "DefaultLimitNOFILE"). A shell may have given us less,
 /// which was meant for itself.
 const USUAL: Rlimit = Rlimit { current: Some(1024), maximum: Some(512 * 1024) };
 
@@ -27,7 +27,7 @@ pub fn check() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How many files the containers of a node may open: as many as whoever started the cluster, and no fewer than usual.
+/// How many files the containers of a node may open: as many as the user who started the cluster, and no fewer than usual.
 pub struct OpenFiles(Rlimit);
 
 /// The higher of two limits; `None` is none.

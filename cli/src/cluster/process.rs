@@ -72,9 +72,9 @@ impl Remembered {
     }
 
     /// Asks it to end, waits, then ends it.
-    pub async fn end(&self, patience: Duration) {
+    pub async fn end(&self, timeout: Duration) {
         self.signal(Signal::SIGTERM);
-        if tokio::time::timeout(patience, self.gone()).await.is_err() {
+        if tokio::time::timeout(timeout, self.gone()).await.is_err() {
             self.signal(Signal::SIGKILL);
             self.gone().await;
         }

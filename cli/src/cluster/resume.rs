@@ -90,7 +90,7 @@ impl Asked {
         if !refused.is_empty() {
             return Err(ResumeError::Fixed { name: known.name.clone(), refused: refused.join("\n") });
         }
-        // a share of the machine stays a share when machine or nodes change; what somebody chose stays as long as the machine has it
+        // a share of the machine stays a share when machine or nodes change; what a user chose stays as long as the machine has it
         let then = known.machine.unwrap_or(machine);
         let chosen = |value: u64, share: u64, most: u64| (value != share).then(|| value.min(most));
         let cpu = chosen(known.node_cpu_millis, then.cpu_share(nodes.into()), machine.cpu_millis);

@@ -19,10 +19,10 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// What could not be removed.
 pub async fn stop(topology: &Topology, order: &Order) -> anyhow::Result<()> {
     if let Some(process) = super::supervisor(topology) {
-        let patience = TIMEOUT + order.grace().unwrap_or_default();
+        let timeout = TIMEOUT + order.grace().unwrap_or_default();
         // an answer is welcome, the end is what counts: a supervisor of an earlier version knows fewer orders, and SIGTERM
-        let _answer = tokio::time::timeout(patience, supervisor::ask(topology, order)).await;
-        process.end(patience).await;
+        let _answer = tokio::time::timeout(timeout, supervisor::ask(topology, order)).await;
+        process.end(timeout).await;
     }
     end_orphans(topology).await;
     supervisor::remove(topology).await

@@ -38,13 +38,13 @@ use crate::verbs::server::DAMAGED;
 const DNS_PORT: u16 = 53;
 /// A master that died is started again after this pause, and after twice as long each time that it ends soon.
 const RESTART_PAUSE: Duration = Duration::from_millis(300);
-/// The longest of these pauses: somebody who has repaired a master does not want to wait.
+/// The longest of these pauses: a user who has repaired a master does not want to wait.
 const RESTART_PAUSE_MAX: Duration = Duration::from_secs(5);
 /// A master that ran for so long did not end because of how it was started.
 const STEADY: Duration = Duration::from_secs(2);
 /// How long parts may take to end by themselves.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long containers may take to end after SIGTERM, unless whoever stops the cluster says otherwise.
+/// How long containers may take to end after SIGTERM, unless the user who stops the cluster says otherwise.
 pub const GRACE: Duration = Duration::from_secs(10);
 
 /// What may be asked of a running supervisor, one JSON text a line.
@@ -179,7 +179,7 @@ pub async fn run(topology: Topology, ready: impl FnOnce()) -> anyhow::Result<()>
     let removed = remove(&topology).await;
     if let Some(answer) = outcome?.answer {
         let report = Report { error: removed.as_ref().err().map(|error| format!("{error:#}")), ..Report::default() };
-        // whoever asked may have gone
+        // the caller may have gone
         let _asker = answer.send(report);
         // the answer leaves through a task: let it
         tokio::time::timeout(Duration::from_secs(1), events.closed()).await.ok();
@@ -512,7 +512,7 @@ pub async fn remove(topology: &Topology) -> anyhow::Result<()> {
     if problems.is_empty() { Ok(()) } else { bail!("could not remove everything: {}", problems.join("; ")) }
 }
 
-/// Detaches mounts below a directory that holds nobody else's, the last made first. The directory itself may be somebody's disk.
+/// Detaches mounts below a directory that holds nobody else's, the last made first. The directory itself may be a user's disk.
 pub fn unmount_below(directory: &std::path::Path) {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     for target in mounts_below(&mounts, directory).into_iter().filter(|target| target != directory) {

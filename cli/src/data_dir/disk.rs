@@ -12,10 +12,10 @@
 //!
 //! Masters, keys, logs and the kubeconfig stay outside: they can live anywhere, and are read without the mounts.
 //!
-//! * **Mounted when needed, until `stop` or `down`.** Mounts go with a reboot or a container's end, the file stays; whoever needs it mounts it
+//! * **Mounted when needed, until `stop` or `down`.** Mounts go with a reboot or a container's end, the file stays; the next command mounts it
 //!   again. `stop` and `down` unmount it unless something uses it, and `down` removes it when nothing is left in it.
-//! * **One file system, whoever comes at the same time.** The directory `disk` is locked while something is made, mounted or unmounted. The
-//!   kernel is asked whether it shows the file already, perhaps to another mount namespace: a second device for it would destroy it. Whoever uses
+//! * **One file system, however many commands come at the same time.** The directory `disk` is locked while something is made, mounted or unmounted. The
+//!   kernel is asked whether it shows the file already, perhaps to another mount namespace: a second device for it would destroy it. A process that uses
 //!   the mounts holds the file locked, shared, until his process ends; nobody unmounts it meanwhile.
 //! * **Nothing is lost.** ext4 has a journal, and what is synced on it is synced below. What lies in the place of a directory before it is mounted
 //!   is copied first, and removed after that.
@@ -92,7 +92,7 @@ pub fn provide(directory: &Path, parts: &[&str]) -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() || find(directory, parts)? {
         return Ok(());
     }
-    // whoever gives them disks of their own needs no other
+    // a user who gives them disks of their own needs no other
     if parts.iter().all(|part| is_elsewhere(&directory.join(part))) {
         return Ok(());
     }
@@ -155,7 +155,7 @@ pub fn release(directory: &Path) -> anyhow::Result<()> {
     // as long as a device shows the file, what is below cannot be unmounted
     soon(|| Ok(!loop_device::is_shown(&file, disk.folder.join("dev"))?)).with_context(failed)?;
     if is_empty {
-        // NFS and FUSE keep removed files that somebody has open under other names
+        // NFS and FUSE keep removed files that a process has open under other names
         drop(file);
         fs::remove_file(&disk.file).with_context(failed)?;
         let _still_open = fs::remove_dir(&disk.folder);
@@ -164,7 +164,7 @@ pub fn release(directory: &Path) -> anyhow::Result<()> {
 }
 
 /// Gives a mounted directory another name, below the same data directory; the next one begins empty. Where there is no own file system, nothing
-/// happens: a directory can be renamed by whoever wants to.
+/// happens: a directory can be renamed by any user.
 ///
 /// # Errors
 /// It is in use, or there is something of the new name.
@@ -194,7 +194,7 @@ impl Disk {
         let locked = || -> io::Result<Option<File>> {
             let folder = File::open(&self.folder)?;
             folder.lock()?;
-            // whoever held it may have removed it
+            // its last holder may have removed it
             Ok((identity(&folder.metadata()?) == identity(&fs::metadata(&self.folder)?)).then_some(folder))
         };
         match locked() {
@@ -285,14 +285,14 @@ impl Disk {
 
     /// Unmounts everything, or nothing if something is in use: then it says so.
     fn unmount(&self) -> io::Result<bool> {
-        // somebody may have mounted a disk of his own in the place of a directory
+        // a user may have mounted a disk of his own in the place of a directory
         let is_ours = |place: &Path| is_mounted(place) && device(place) == device(&self.root);
         let names: Vec<String> = self.directories()?.into_iter().filter(|name| is_ours(&self.directory.join(name))).collect();
         let places = names.iter().map(|name| self.directory.join(name)).chain([self.root.clone()]);
         for (done, place) in places.enumerate() {
             match umount2(&place, MntFlags::empty()) {
                 Ok(()) => {
-                    // whoever mounts it again makes it again
+                    // the next mount makes it again
                     let _something_is_below = fs::remove_dir(&place);
                 }
                 Err(Errno::EBUSY) => {
@@ -439,7 +439,7 @@ fn is_mounted(path: &Path) -> bool {
     device(path).is_some_and(|own| path.parent().and_then(device) != Some(own))
 }
 
-/// Whether it is mounted, or somebody keeps it in another place.
+/// Whether it is mounted, or the user keeps it in another place.
 fn is_elsewhere(path: &Path) -> bool {
     is_mounted(path) || path.is_symlink()
 }

@@ -59,7 +59,7 @@ impl Session {
         Ok(Arc::clone(found))
     }
 
-    /// Refuses a verb whose connections carry no headers of ours, when the user wants to be somebody else.
+    /// Refuses a verb whose connections carry no headers of ours, when the user wants to be another user.
     ///
     /// # Errors
     /// With what to use instead.

@@ -117,10 +117,9 @@ impl<'a> Lab<'a> {
         drop(self.listen());
         let (stage, label) = (&self.stage, format!("lab-{index}"));
         self.clock = Clock::start();
-        let patience = self.patience();
-        let clients = || -> anyhow::Result<BTreeMap<NodeId, Client>> {
-            stage.members().map(|id| Ok((id, stage.new_client(id, patience)?))).collect()
-        };
+        let timeout = self.timeout();
+        let clients =
+            || -> anyhow::Result<BTreeMap<NodeId, Client>> { stage.members().map(|id| Ok((id, stage.new_client(id, timeout)?))).collect() };
         let mut writers = Writers::start(self.experiment.load, &label, self.clock, clients)?;
         let mut director = Director::new(self.experiment, self.standings.clone());
         let mut run = Run { start: self.standings.clone(), ..Run::default() };
@@ -156,7 +155,7 @@ impl<'a> Lab<'a> {
         Ok(run)
     }
 
-    fn patience(&self) -> Duration {
+    fn timeout(&self) -> Duration {
         Duration::from_millis(self.experiment.load.patience.ms)
     }
 

@@ -169,7 +169,7 @@ impl Engine {
         self.data(id).join("keeper")
     }
 
-    /// Somebody may have killed the process that answered a container.
+    /// A user may have killed the process that answered a container.
     fn keep_answering(&self, id: &str, container: &ContainerStatus) {
         if Remembered::load(&self.keeper(id)).is_none_or(|keeper| keeper.is_alive()) {
             return;
@@ -371,12 +371,12 @@ impl Engine {
         Ok(self.runtime.wait_container(id, Some(time))?.is_some())
     }
 
-    /// Ends a container: its stop signal first, SIGKILL after `patience`.
+    /// Ends a container: its stop signal first, SIGKILL after `timeout`.
     ///
     /// # Errors
     /// When the kernel cannot end it.
-    pub fn stop(&self, id: &str, signal: Option<i32>, patience: Duration) -> anyhow::Result<()> {
-        self.runtime.stop_container(id, signal, patience)?;
+    pub fn stop(&self, id: &str, signal: Option<i32>, timeout: Duration) -> anyhow::Result<()> {
+        self.runtime.stop_container(id, signal, timeout)?;
         let _lock = lock(&self.base)?;
         self.tidy()
     }

@@ -114,7 +114,7 @@ fn link(id: &str) -> String {
     format!("tri-r-{}", &id[..id.len().min(8)])
 }
 
-/// Whether somebody on this machine listens on a port that is to be published.
+/// Whether a process on this machine listens on a port that is to be published.
 fn taken(port: &HostPort) -> bool {
     let address = (port.host_ip.unwrap_or(Ipv4Addr::UNSPECIFIED), port.host_port);
     match port.protocol {
@@ -145,7 +145,7 @@ pub async fn join(id: &str, netns: NetnsRef, ports: &[HostPort]) -> anyhow::Resu
     }
     let address = held.book.free_address().context("the network of containers has no free address")?;
     held.book.containers.insert(id.to_owned(), Entry { address, ports: ports.to_vec() });
-    // on record first: whoever finds the record after a crash removes what it stands for
+    // on record first: a command that finds the record after a crash removes what it stands for
     held.save()?;
     let made = async {
         let (gateway, ports) = (held.book.gateway()?, held.book.published());

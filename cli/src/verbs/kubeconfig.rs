@@ -15,7 +15,7 @@ pub struct Args {
     pub data_dir: PathBuf,
 }
 
-/// Prints the path; to somebody who started the cluster with `sudo`, that of his own copy.
+/// Prints the path; to a user who started the cluster with `sudo`, that of his own copy.
 ///
 /// # Errors
 /// When no cluster is up.

@@ -42,7 +42,7 @@ impl Exit {
     }
 }
 
-/// Returns when the user, or whoever ends the session, wants this process to end.
+/// Returns when the user, or the end of the login, wants this process to end.
 pub async fn interrupted() {
     use tokio::signal::unix::{SignalKind, signal};
     let [mut interrupt, mut terminate, mut hangup] =

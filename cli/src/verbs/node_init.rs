@@ -1,6 +1,6 @@
 //! `trierarch node-init`: process 1 of a node that shares this machine with others. It prepares the node's mounts and name, keeps the agent
 //! running, and reaps what the agent leaves behind. When it ends, the kernel ends everything in the node: after SIGTERM that is once the
-//! containers have ended by themselves, or whoever sent it loses patience.
+//! containers have ended by themselves, or the sender gives up.
 
 mod termination;
 

@@ -91,7 +91,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             experiments: args.experiments,
         },
         machine: machine()?,
-        patience: Duration::from_secs(args.timeout),
+        time_limit: Duration::from_secs(args.timeout),
         began,
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -141,7 +141,7 @@ fn begin_anew(data_dir: &Path, error: &anyhow::Error) -> anyhow::Result<()> {
 struct Start {
     asked: Asked,
     machine: Machine,
-    patience: Duration,
+    time_limit: Duration,
     began: Beginning,
 }
 
@@ -171,7 +171,7 @@ impl Start {
         files::prepare(&topology)?;
         start(&topology)?;
         let outcome = tokio::select! {
-            outcome = ready::wait(&topology, self.began, self.patience) => outcome,
+            outcome = ready::wait(&topology, self.began, self.time_limit) => outcome,
             () = super::interrupted() => Err(super::Exit { code: 130, text: "interrupted".to_owned() }.into()),
         };
         let Err(error) = outcome else { return Ok(topology) };
@@ -279,7 +279,7 @@ async fn stay(topology: &Topology) -> anyhow::Result<()> {
     }
 }
 
-/// Where whoever started the cluster finds the administrator's kubeconfig.
+/// Where the user who started the cluster finds the administrator's kubeconfig.
 fn kubeconfig(topology: &Topology) -> PathBuf {
     let given = Caller::find().map(|caller| caller.give(topology));
     let own = given.transpose().unwrap_or_else(|error| {

@@ -1,6 +1,6 @@
 //! OpenAPI documents of the rows (`Spec:` Kubernetes "OpenAPI"; OpenAPI Specification 3.0, Swagger 2.0).
 //!
-//! Structure, list types and defaults come from the table of facts, descriptions from `k8s-openapi`. A document is made when somebody asks for
+//! Structure, list types and defaults come from the table of facts, descriptions from `k8s-openapi`. A document is made when a client asks for
 //! it; the caller keeps its bytes, and nothing else stays in memory.
 
 mod definitions;

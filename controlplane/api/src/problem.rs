@@ -157,7 +157,7 @@ impl Problems {
         }
     }
 
-    /// Whether no more will be told. Whoever shows a whole list with each of its items asks first.
+    /// Whether no more will be told. A rule that shows a whole list with each of its items asks first.
     pub fn is_full(&self) -> bool {
         self.0.len() >= PROBLEMS_MAX || self.1.0 >= PROBLEMS_BYTES_MAX
     }

@@ -25,7 +25,7 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(34);
 /// The longest time a request may ask for.
 const TIMEOUT_MAX: Duration = Duration::from_secs(60);
 
-/// How long any text in a refusal is for somebody without credentials.
+/// How long any text in a refusal is for a client without credentials.
 const REPEATED_BYTES_MAX: usize = 1024;
 /// How much longer than JSON of the same size YAML takes to read, about.
 const YAML_WEIGHT: usize = 8;
@@ -75,17 +75,17 @@ async fn steps(server: &Arc<ApiServer>, mut call: Call, options: Options, info: 
     if info.is_resource && !info.writes() && info.verb != "watch" && !server.unread.has_room() {
         return Err(crate::flow::too_many());
     }
-    let patience = timeout(&options)?;
-    // whoever only reads has nothing to say, and what is said through a proxy goes on as it comes
+    let time_limit = timeout(&options)?;
+    // a client that only reads has nothing to say, and what is said through a proxy goes on as it comes
     let says = info.is_resource && info.writes() && !info.long_running();
     let read = match if says { call.incoming.take() } else { None } {
         Some(body) => server.bodies.read(body).await?,
         None => Held::default(),
     };
     call.body = read.bytes;
-    // whoever sends slowly has as much time for the answer as anybody
-    let deadline = Deadline::after(patience);
-    // until there is an answer: whoever reads it slowly keeps nobody out
+    // a client that sends slowly has as much time for the answer as anybody
+    let deadline = Deadline::after(time_limit);
+    // until there is an answer: a client that reads it slowly keeps nobody out
     let _place = if limited { Some(server.flow.enter(info.writes())?) } else { None };
     let weight = weight(server, &call, &info);
     let question = Question { server: Arc::clone(server), call, options, info, user, deadline };

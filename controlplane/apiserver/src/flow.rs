@@ -17,7 +17,7 @@ impl Flow {
         Self { reads: Arc::new(Semaphore::new(reads_max)), writes: Arc::new(Semaphore::new(writes_max)) }
     }
 
-    /// Whether a request would find a place now, so that no body is read for nothing. It takes none: whoever sends slowly keeps nobody out.
+    /// Whether a request would find a place now, so that no body is read for nothing. It takes none: a client that sends slowly keeps nobody out.
     ///
     /// # Errors
     /// 429 when there is none.

@@ -10,7 +10,7 @@ pub const AUTHENTICATED: &str = "system:authenticated";
 pub const UNAUTHENTICATED: &str = "system:unauthenticated";
 /// The user without credentials.
 pub const ANONYMOUS: &str = "system:anonymous";
-/// Whoever is in it may do everything.
+/// A member of it may do everything.
 pub const MASTERS: &str = "system:masters";
 /// All nodes.
 pub const NODES: &str = "system:nodes";

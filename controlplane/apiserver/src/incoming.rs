@@ -20,7 +20,7 @@ use crate::{clock, flow};
 pub const BODY_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// What the bodies of all requests may hold together.
 const ROOM_BYTES: usize = 64 << 20;
-/// A body must bring so much in each stretch of this time, or its end. The slowest link that somebody works over brings more.
+/// A body must bring so much in each stretch of this time, or its end. The slowest link that a client works over brings more.
 const STEP_BYTES: usize = 4096;
 const STEP: Duration = Duration::from_secs(30);
 /// When there is no room, bodies that have taken longer than this give way to others, the oldest first.
@@ -31,7 +31,7 @@ const MOMENT: Duration = Duration::from_secs(1);
 const UNWANTED_BYTES_MAX: usize = 256 * 1024;
 const UNWANTED: Duration = Duration::from_secs(2);
 
-/// A body that nobody has read yet, until somebody takes it.
+/// A body that nobody has read yet, until a handler takes it.
 #[derive(Clone, Default)]
 pub(crate) struct Slot(Arc<Mutex<Option<Incoming>>>);
 
@@ -52,7 +52,7 @@ pub(crate) struct Room {
     bytes: Arc<Semaphore>,
     /// How long the next [`STEP_BYTES`] of a body may take.
     step: Duration,
-    /// How long a body has its place, whoever else wants it.
+    /// How long a body has its place, whichever other request wants it.
     secure: Duration,
     next: AtomicU64,
     /// Those that have not ended yet, the oldest first.
@@ -239,7 +239,7 @@ pub(crate) async fn discard(mut body: Incoming) {
             }
         }
     };
-    // whoever is slower loses the connection
+    // a client that is slower loses the connection
     let _in_time = tokio::time::timeout(UNWANTED, all).await;
 }
 

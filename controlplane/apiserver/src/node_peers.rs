@@ -1,6 +1,6 @@
 //! What an agent is told of the other nodes: where their pods are, so that it can send to them, and nothing else.
 //!
-//! Agents of every version list and watch all nodes for that. Whoever else has a node's certificate is refused, as upstream refuses every node
+//! Agents of every version list and watch all nodes for that. Any other client that has a node's certificate is refused, as upstream refuses every node
 //! (`Spec:` Kubernetes "Using Node Authorization").
 
 use std::sync::Arc;

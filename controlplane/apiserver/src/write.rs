@@ -125,7 +125,7 @@ async fn create_new(
                 }
                 last = Some(taken);
             }
-            // the namespace went away, or somebody took the address or the room in a quota: look again, and one after the other
+            // the namespace went away, or another write took the address or the room in a quota: look again, and one after the other
             Outcome::CompanionLost(_) => {
                 last = Some(ApiError::unavailable("the request lost a race too often; try again"));
                 if turn.is_none() {
@@ -167,7 +167,7 @@ pub struct Updated {
     pub created: bool,
 }
 
-/// Changes an object. Whoever does not say which version it has seen loses no race: it is tried again until its time is over
+/// Changes an object. A client that does not say which version it has seen loses no race: it is tried again until its time is over
 /// (`Spec:` API conventions, "Concurrency Control and Consistency").
 ///
 /// # Errors

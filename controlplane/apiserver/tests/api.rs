@@ -185,7 +185,7 @@ async fn callers_do_what_they_may() {
     let response = nobody.raw("GET", "/api/v1/pods", &[("authorization", "Bearer nonsense")], "").await;
     assert_eq!(response.status(), 401);
 
-    // a service account's token is somebody, and RBAC decides what it sees
+    // a service account's token is a user, and RBAC decides what it sees
     let (code, token) = admin.post("/api/v1/namespaces/default/serviceaccounts/default/token", json!({"spec": {}})).await;
     assert_eq!(code, 201, "{token}");
     let bearer = format!("Bearer {}", token["status"]["token"].as_str().expect("a token"));

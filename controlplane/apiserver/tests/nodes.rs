@@ -11,7 +11,7 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
-/// Somebody who asks.
+/// A caller.
 struct Caller {
     client: Client,
     headers: Vec<(String, String)>,
@@ -178,7 +178,7 @@ async fn no_mirror_pod_refers_to_anything() {
     }
     let made = node.make(PODS, mirror("plain", json!([{"name": "A", "value": "b"}]))).await;
     assert!(made["spec"]["volumes"].is_null(), "nothing is added to it: {made}");
-    // nor later, by somebody who may debug
+    // nor later, by a client that may debug
     let debug = json!({"metadata": {"name": "plain"}, "spec": {"ephemeralContainers": [{"name": "e", "image": "i", "env": secret}]}});
     let (code, refused, _) = admin.send("PUT", &format!("{PODS}/plain/ephemeralcontainers"), &debug).await;
     assert_eq!(code, 403, "{refused}");
@@ -241,7 +241,7 @@ async fn tokens_end_and_the_one_for_pulling_images_opens_nothing_else() {
     let server = Standalone::start(dir.path(), 0).await;
     let (admin, node) = (Caller::admin(&server), Caller::node(&server, "n1"));
     two_nodes(&admin).await;
-    // whoever asks for a century gets the server's maximum
+    // a client that asks for a century gets the server's maximum
     let path = format!("{ACCOUNTS}/default/token");
     let (code, given, warnings) = admin.send("POST", &path, &json!({"spec": {"expirationSeconds": 4_000_000_000_i64}})).await;
     assert_eq!((code, &given["spec"]["expirationSeconds"]), (201, &json!(365 * 24 * 3600)));

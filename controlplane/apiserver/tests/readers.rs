@@ -59,8 +59,8 @@ async fn asked(client: &Client, path: &str, forms: &[&str]) -> Vec<Connection> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn who_does_not_read_costs_little() {
     let dir = tempfile::tempdir().expect("a directory");
-    let patience = Duration::from_secs(4);
-    let server = Standalone::start_with(dir.path(), 0, |settings| settings.watcher_patience = patience, None).await;
+    let timeout = Duration::from_secs(4);
+    let server = Standalone::start_with(dir.path(), 0, |settings| settings.watcher_patience = timeout, None).await;
     let client = Client::of(&server);
     let large = |change: usize| json!({"metadata": {"name": "large"}, "data": {"a": format!("{change:08}").repeat(125_000)}});
     assert_eq!(send(&client, "POST", MAPS, &large(0)).await.0, 201);
@@ -74,7 +74,7 @@ async fn who_does_not_read_costs_little() {
     let watching = resident_mib();
     assert!(watching < before + 200, "from {before} to {watching} MiB");
 
-    // whoever does not keep up is disconnected, and may begin again
+    // a client that does not keep up is disconnected, and may begin again
     let gone = async { while connections(&client).await > 5 {} };
     tokio::time::timeout(TIMEOUT, gone).await.expect("they are disconnected in time");
     for watcher in &mut watchers {
@@ -104,7 +104,7 @@ async fn who_does_not_read_costs_little() {
     tokio::time::timeout(TIMEOUT, read).await.expect("it is answered in time");
     drop(unread);
 
-    // and all of it reaches whoever reads it
+    // and all of it reaches a client that reads it
     let (code, list) = send(&client, "GET", MAPS, &Value::Null).await;
     let list: Value = serde_json::from_slice(&list).expect("JSON");
     assert_eq!((code, list["items"].as_array().map(Vec::len)), (200, Some(CHANGES + 1)));

@@ -213,7 +213,7 @@ async fn bodies_share_what_they_may_hold() {
     }
     let held = async { while metric(&client, "apiserver_body_bytes").await < FIT * (LENGTH - 1) {} };
     tokio::time::timeout(TIMEOUT, held).await.expect("all of it is there in time");
-    // whoever comes then is told to try again, until those who do not finish have had their time
+    // a client that comes then is told to try again, until those who do not finish have had their time
     let object = format!("{}{}", json!({"metadata": {"name": "large"}}), " ".repeat(1_200_000));
     let comes = async {
         loop {
@@ -238,7 +238,7 @@ async fn bodies_share_what_they_may_hold() {
     server.stop().await;
 }
 
-/// Says how long a body is, whoever sends it.
+/// Says how long a body is, for every caller.
 async fn tell(api: web::Data<Arc<ApiServer>>, request: HttpRequest, body: web::Payload) -> actix_web::Result<String> {
     api.authenticate_http(&request).expect("no wrong credentials");
     Ok(body.to_bytes().await?.len().to_string())

@@ -20,6 +20,7 @@ pub mod endpoint_slice_mirroring;
 pub mod endpoints;
 pub mod event_ttl;
 pub mod events;
+#[cfg(any(test, feature = "fake"))]
 pub mod fake;
 pub mod garbage_collector;
 pub mod manager;

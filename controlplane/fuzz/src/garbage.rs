@@ -1,4 +1,4 @@
-//! Garbage that is nearly good: texts that somebody wrote, with something wrong, much of it many times. The same number makes the same garbage.
+//! Garbage that is nearly good: texts that a person wrote, with something wrong, much of it many times. The same number makes the same garbage.
 
 pub use trierarch_fuzz::dice::Dice;
 

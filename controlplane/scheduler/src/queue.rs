@@ -130,7 +130,7 @@ impl Queue {
         }
     }
 
-    /// Something happened: whoever it may help is tried again.
+    /// Something happened: every pod that it may help is tried again.
     pub fn hope(&mut self, hope: Hope, now: Timestamp) {
         let mut helped = Vec::new();
         for (uid, entry) in &mut self.entries {

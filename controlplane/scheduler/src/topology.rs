@@ -169,7 +169,7 @@ impl Index {
         Some(Counts { topology: self.topologies.get(&sort.topology_key)?, counts: self.members.get(sort)? })
     }
 
-    /// Where somebody refuses to be near to this pod; `None` when that is not counted.
+    /// Where a pod refuses to be near to this pod; `None` when that is not counted.
     pub(crate) fn refusing(&self, pod: &PodInfo) -> Option<Vec<Counts<'_>>> {
         let refusing = || {
             let mut refusing = Vec::new();

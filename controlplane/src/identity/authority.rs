@@ -14,7 +14,7 @@ use super::groups;
 
 /// How long an authority is valid.
 const AUTHORITY_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 3650);
-/// How long a certificate is valid unless somebody says otherwise; they are renewed when two thirds have passed.
+/// How long a certificate is valid unless an option says otherwise; they are renewed when two thirds have passed.
 pub const LEAF_LIFETIME: SignedDuration = SignedDuration::from_hours(24 * 365);
 /// Clocks of machines differ: certificates are valid from a little earlier on.
 const BACKDATE: SignedDuration = SignedDuration::from_mins(5);
@@ -148,7 +148,7 @@ impl Authority {
         Ok(Leaf { certificate_pem: format!("{certificate}{}", self.certificate_pem), key_pem: key.serialize_pem() })
     }
 
-    /// The certificate of somebody else's key, given as DER (`SubjectPublicKeyInfo`). It says what `request` says, which the caller has checked.
+    /// The certificate of another client's key, given as DER (`SubjectPublicKeyInfo`). It says what `request` says, which the caller has checked.
     ///
     /// # Errors
     /// [`AuthorityError`], also for a key of a kind that is not known.

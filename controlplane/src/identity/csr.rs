@@ -72,7 +72,7 @@ pub fn approve(request: &Request<'_>, content: &SigningRequest, node: &NodeFacts
         } else if !request.groups.iter().any(|group| group == "system:bootstrappers") {
             Decision::Leave("the requester is neither the node nor a bootstrapper".to_owned())
         } else if node.alive {
-            // whoever has the join token becomes a new node with it, or one that has lost its certificate, but none that lives
+            // a client that has the join token becomes a new node with it, or one that has lost its certificate, but none that lives
             Decision::Later
         } else {
             Decision::Approve("Auto approving kubelet client certificate after SubjectAccessReview.")
@@ -101,7 +101,7 @@ pub fn approve(request: &Request<'_>, content: &SigningRequest, node: &NodeFacts
 /// What the certificate of an approved request says.
 ///
 /// # Errors
-/// Why there is none, whoever approved it.
+/// Why there is none, approved or not.
 pub fn certificate(request: &Request<'_>, content: &SigningRequest, reserved: &Reserved) -> Result<LeafRequest, String> {
     let asked = request.expiration_seconds.map_or(LEAF_LIFETIME, SignedDuration::from_secs);
     let lifetime = asked.clamp(SignedDuration::from_mins(10), LEAF_LIFETIME);
@@ -161,7 +161,7 @@ fn names_a_node(request: &Request<'_>, content: &SigningRequest) -> Result<(), S
     Ok(())
 }
 
-/// Whether no alternative name is somebody else's.
+/// Whether no alternative name is another client's.
 fn names_are_free(content: &SigningRequest, reserved: &Reserved) -> Result<(), String> {
     for name in &content.dns_names {
         if let Some(owner) = reserved.dns_name(name) {
@@ -210,7 +210,7 @@ mod tests {
         }
     }
 
-    /// Somebody asks a signer for something.
+    /// A client asks a signer for something.
     struct Asked {
         signer: &'static str,
         user: &'static str,

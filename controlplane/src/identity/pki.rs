@@ -22,7 +22,7 @@ use super::presented::Presented;
 
 /// Certificates are looked at at least so often: by the wall clock, which goes on while a machine sleeps.
 const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// Somebody must act when an authority has no more left than this: nothing renews those by itself.
+/// An administrator must act when an authority has no more left than this: nothing renews those by itself.
 const AUTHORITY_WARNING: SignedDuration = SignedDuration::from_hours(24 * 180);
 
 /// What a master's certificates say.

@@ -1,4 +1,4 @@
-//! `/raft/v1/experiments`: faults and timers of this member, for whoever studies elections. Off unless the master was started with
+//! `/raft/v1/experiments`: faults and timers of this member, for users who study elections. Off unless the master was started with
 //! `--experiments`; everything ends by itself, and the store logs and tells who began it.
 
 use actix_web::{HttpRequest, HttpResponse, web};

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use trierarch_images::{Claim, Digest, Reference};
 use trierarch_raft::{Revision, View};
 
-/// Where the records are. Two segments, so that whoever watches them is woken by nothing else.
+/// Where the records are. Two segments, so that a client that watches them is woken by nothing else.
 pub const PREFIX: &str = "~images/names/";
 /// How long a deletion is remembered. A master that is away for longer, and was told of nothing, may bring the name back.
 const REMEMBERED_MS: u64 = 180 * 24 * 3600 * 1000;
@@ -32,7 +32,7 @@ impl Entry {
         Self { time: now_ms.max(earliest), digest }
     }
 
-    /// What a claim becomes, if it is later than what was said `before`. Whoever removes a pulled image, of which nothing was ever said, takes
+    /// What a claim becomes, if it is later than what was said `before`. A user who removes a pulled image, of which nothing was ever said, takes
     /// it away from nobody else.
     pub fn claimed(before: Option<&Self>, claim: &Claim) -> Option<Self> {
         let entry = Self { time: claim.time, digest: claim.digest.clone() };
@@ -128,13 +128,13 @@ mod tests {
         assert_eq!(name(b"~node-ports/1"), None);
     }
 
-    /// Masters with disks of their own, and what they have agreed on. Whoever is cut off neither sees nor says anything.
+    /// Masters with disks of their own, and what they have agreed on. A member that is cut off neither sees nor says anything.
     struct World {
         _dir: TempDir,
         masters: Vec<Master>,
         agreed: BTreeMap<Reference, Entry>,
         contents: Vec<Digest>,
-        /// The last word on each name, and whether whoever said it knew of all others.
+        /// The last word on each name, and whether the master that said it knew of all others.
         last: BTreeMap<Reference, (Option<Digest>, bool)>,
     }
 
@@ -285,7 +285,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 
-        /// Whatever was cut off, restarted and told late: all end with the same names, and the last word on a name stands if whoever said it
+        /// Whatever was cut off, restarted and told late: all end with the same names, and the last word on a name stands if the master that said it
         /// knew of the others.
         #[test]
         fn the_last_word_stands_after_any_partition(steps in proptest::collection::vec(step(), 1..24), order in Just([0_usize, 1, 2]).prop_shuffle()) {

@@ -62,7 +62,7 @@ impl ClusterNames {
                 }
                 Ok(Some(target))
             }
-            // it is lost: another registry may have it, and whoever made it pushes it again
+            // it is lost: another registry may have it, and its author pushes it again
             Ok(false) => Ok(None),
             // it is there, and will be here: no other registry is to be asked for it
             Err(error) if agreed.is_some() => Err(error.context(format!("no master that answers has the content of {name}"))),

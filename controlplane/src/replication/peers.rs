@@ -47,13 +47,13 @@ pub(super) struct OverTls {
 }
 
 impl OverTls {
-    fn client(&self, addresses: &[String], patience: Duration) -> anyhow::Result<Client> {
+    fn client(&self, addresses: &[String], time_limit: Duration) -> anyhow::Result<Client> {
         let config = Config {
             servers: addresses.iter().map(|address| format!("https://{address}")).collect(),
             tls: Arc::new(trierarch_client::tls::with_identity_of(&self.tls.load(), &self.authority_pem)?),
             token: None,
             user_agent: "trierarch-replication".to_owned(),
-            timeout: patience,
+            timeout: time_limit,
         };
         Ok(Client::new(config)?)
     }

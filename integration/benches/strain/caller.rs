@@ -19,7 +19,7 @@ use trierarch_integration::wait::now;
 /// A connection after its handshake.
 pub(crate) type Connection = TlsStream<TcpStream>;
 
-/// Whoever has no answer by then has none.
+/// A client that has no answer by then has none.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// What the kernel takes for a caller that does not read. It has one limit for all connections of the machine, and here both ends count.
@@ -30,7 +30,7 @@ const RECEIVED_BYTES_MAX: u32 = 16 * 1024;
 pub(crate) enum Who {
     /// The user of the kubeconfig.
     User,
-    /// Somebody without credentials.
+    /// A client without credentials.
     Stranger,
 }
 

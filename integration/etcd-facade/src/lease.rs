@@ -144,7 +144,7 @@ impl Facade {
                 && fence.is_some()
                 && refusal.guard == 0
             {
-                // somebody else leads, and decides
+                // another member leads, and decides
                 return Ok(());
             }
             // once the record is gone nobody attaches a key any more, but one may have been attached just before

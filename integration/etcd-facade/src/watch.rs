@@ -156,7 +156,7 @@ impl Watch {
                 },
                 answer = asked.recv() => match answer {
                     Some(answer) => {
-                        // whoever asked may have gone
+                        // the caller may have gone
                         let _gone = answer.send(self.watcher.progress());
                         None
                     }

@@ -58,7 +58,7 @@ impl FaultFs {
 
 impl Drop for FaultFs {
     fn drop(&mut self) {
-        // somebody may still have a file open: they get an error when the session ends
+        // a process may still have a file open: they get an error when the session ends
         let _not_mounted = umount2(&self.mounted, MntFlags::MNT_DETACH);
     }
 }

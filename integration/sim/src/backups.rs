@@ -107,9 +107,9 @@ fn ask(member: &mut Member, recorder: &Recorder, write: Write) -> anyhow::Result
     let answer = Arc::new(Mutex::new(None));
     let slot = Arc::clone(&answer);
     member.spawn(async move {
-        let patience = Duration::from_millis(RESTORED_MAX_MS);
-        let shown = store.linearizable_view(patience).await.map(|view| digest_of_view(&view));
-        let written = store.txn(txn(&write), patience).await;
+        let timeout = Duration::from_millis(RESTORED_MAX_MS);
+        let shown = store.linearizable_view(timeout).await.map(|view| digest_of_view(&view));
+        let written = store.txn(txn(&write), timeout).await;
         *slot.lock() = Some((shown, written));
     });
     for _ in 0..RESTORED_MAX_MS / TICK_MS {

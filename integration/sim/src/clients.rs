@@ -57,7 +57,7 @@ impl Waiting {
 }
 
 /// Asks a member something.
-pub fn ask(world: &World, member: NodeId, question: u64, what: Question, patience: Duration) -> Option<Waiting> {
+pub fn ask(world: &World, member: NodeId, question: u64, what: Question, timeout: Duration) -> Option<Waiting> {
     let running = world.members.get(&member)?;
     let store = running.store()?.clone();
     world.recorder.record(Event::Asked { question, member, what: what.clone() });
@@ -65,22 +65,22 @@ pub fn ask(world: &World, member: NodeId, question: u64, what: Question, patienc
     let (slot, task_token, asked) = (Arc::clone(&answer), Arc::clone(&token), what.clone());
     running.spawn(async move {
         let _token = task_token;
-        let answered = answer_of(&store, asked, patience).await;
+        let answered = answer_of(&store, asked, timeout).await;
         *slot.lock() = Some(answered);
     });
     Some(Waiting { question, what, answer, token })
 }
 
-async fn answer_of(store: &Store, what: Question, patience: Duration) -> Answer {
+async fn answer_of(store: &Store, what: Question, timeout: Duration) -> Answer {
     match what {
-        Question::Write(write) => match store.txn_with(txn(&write), durability(&write), patience).await {
+        Question::Write(write) => match store.txn_with(txn(&write), durability(&write), timeout).await {
             Ok(Committed::At(revision)) => Answer::Written(revision),
             Ok(Committed::Refused(refusal)) => Answer::Refused(refusal.actual),
             // clients are told 503: it has no effect and never will
             Err(StoreError::Unavailable(reason) | StoreError::ReadOnly(reason)) => Answer::Unavailable(reason),
             Err(_) => Answer::Unknown,
         },
-        Question::LinearizableRead => match store.linearizable_view(patience).await {
+        Question::LinearizableRead => match store.linearizable_view(timeout).await {
             Ok(view) => Answer::Read { revision: view.revision(), digest: digest_of_view(&view) },
             Err(_) => Answer::Unknown,
         },
@@ -177,9 +177,9 @@ impl Clients {
     fn ask(&mut self, world: &World) -> Option<Waiting> {
         let member = self.dice.pick(&world.up())?;
         let what = self.question(&world.plan);
-        let patience = self.dice.millis(TIMEOUT_MS.0, TIMEOUT_MS.1);
+        let timeout = self.dice.millis(TIMEOUT_MS.0, TIMEOUT_MS.1);
         let question = self.number();
-        ask(world, member, question, what, patience)
+        ask(world, member, question, what, timeout)
     }
 
     fn question(&mut self, plan: &Plan) -> Question {
@@ -188,7 +188,7 @@ impl Clients {
             25..28 => Question::LocalRead,
             28..30 => Question::PastRead { back: self.dice.between(0, 30) },
             30..40 => match self.dice.pick(&self.unclear) {
-                // as somebody does who got no answer
+                // as a client does that got no answer
                 Some(write) => Question::Write(write),
                 None => Question::LinearizableRead,
             },

@@ -171,7 +171,7 @@ impl Faults {
         }
     }
 
-    /// Whoever started the process of a member that has stopped for good starts it again, after a while.
+    /// The supervisor that started the process of a member that has stopped for good starts it again, after a while.
     fn notice_stopped(&mut self, world: &World) {
         for id in world.members.values().filter(|member| member.wants_restart()).map(|member| member.id()) {
             if self.restarting.insert(id) {
@@ -299,7 +299,7 @@ impl Faults {
     }
 
     fn roll_stop(&mut self, world: &World) -> Stop {
-        // whoever lost its power is in doubt until it has caught up, and counts among the minority that volatile writes survive
+        // a member that lost its power is in doubt until it has caught up, and counts among the minority that volatile writes survive
         if world.plan.careful_with_power() && world.now_ms() < self.power_again_ms {
             return Stop::Kill;
         }

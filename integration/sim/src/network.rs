@@ -237,7 +237,7 @@ impl Network {
         Box::pin(async move {
             match answered.await {
                 Ok(answer) => answer,
-                // lost: whoever waits has patience only for so long
+                // lost: the caller waits only for so long
                 Err(_lost) => std::future::pending().await,
             }
         })
@@ -287,7 +287,7 @@ impl Network {
     pub fn advance(&self, now_ms: u64) {
         self.state.lock().now_ms = now_ms;
         loop {
-            // ends that nobody takes send their own farewell when they are dropped: not under the lock
+            // ends that nobody takes send their own close when they are dropped: not under the lock
             let (parcel, blocked) = {
                 let mut state = self.state.lock();
                 let Some(first) = state.on_the_way.first_entry().filter(|first| first.key().0 <= now_ms) else { break };
@@ -327,7 +327,7 @@ impl Network {
                 let due_ms = state.due_ms();
                 state.put(due_ms, parcel);
             }
-            // whoever asked may have given up
+            // the caller may have given up
             Parcel::Connected { end, answer, .. } => drop(answer.send(Ok(end))),
             Parcel::Refused { answer, .. } => drop(answer.send(Err(io::Error::from(io::ErrorKind::ConnectionRefused)))),
         }

@@ -78,7 +78,7 @@ impl Plan {
             duplicated: if lossy { dice.between(1, 60) } else { 0 },
             overtaken: if lossy { dice.between(1, 60) } else { 0 },
             sync_max_ms: dice.between(1, 12),
-            // long enough for a lull
+            // long enough for idle heartbeats
             turns_ms: (dice.between(500, 2_000), if dice.chance(300) { dice.between(1_200, 3_000) } else { 0 }),
         }
     }

@@ -252,9 +252,9 @@ impl Story {
     /// Writes something through a member, and waits for the answer.
     fn write_last(&mut self, id: NodeId) -> anyhow::Result<Answer> {
         let (question, write) = (self.clients.number(), self.clients.plain_write("group/kind/ns1/last"));
-        let patience = Duration::from_secs(5);
+        let timeout = Duration::from_secs(5);
         // it may have been removed, or its process is being started again
-        let Some(waiting) = clients::ask(&self.world, id, question, Question::Write(write), patience) else {
+        let Some(waiting) = clients::ask(&self.world, id, question, Question::Write(write), timeout) else {
             self.step(false)?;
             return Ok(Answer::Unknown);
         };
@@ -271,7 +271,7 @@ impl Story {
     }
 }
 
-/// As whoever started a process does when it has ended.
+/// As a supervisor does when it has ended.
 fn restart_stopped(world: &mut World) -> anyhow::Result<()> {
     for member in world.members.values_mut().filter(|member| member.wants_restart()) {
         member.stop(crate::disk::Stop::Kill, true)?;

@@ -1,4 +1,4 @@
-//! Watches that are kept open: whoever loses one goes on at another member from where it was, or begins anew if the history is gone.
+//! Watches that are kept open: a client that loses one goes on at another member from where it was, or begins anew if the history is gone.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};

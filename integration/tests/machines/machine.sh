@@ -11,7 +11,7 @@ net_setting() { [ ! -e "/proc/sys/net/$1" ] || echo "$2" >"/proc/sys/net/$1"; }
 # bridge NAME ADDRESS: a network that is there already
 bridge() { ip link add "$1" type bridge; ip addr add "$2" dev "$1"; ip link set "$1" up; }
 
-# called_by_sudo: whoever starts the cluster is the user `ann`, who has a home
+# called_by_sudo: the user who starts the cluster is the user `ann`, who has a home
 called_by_sudo() {
   mkdir "$place/ann"; chown 1000:1000 "$place/ann"
   { printf 'ann:x:1000:1000::%s:/bin/sh\n' "$place/ann"; cat /etc/passwd; } >"$place/passwd"
@@ -19,7 +19,7 @@ called_by_sudo() {
   export SUDO_UID=1000 SUDO_GID=1000 SUDO_USER=ann
 }
 
-# drop CAPABILITY, drop_all_but LIST: whoever starts the cluster has no such rights
+# drop CAPABILITY, drop_all_but LIST: the user who starts the cluster has no such rights
 drop() { exec setpriv --bounding-set="-$1" --inh-caps="-$1" "$self" --inside "$name" "$data"; }
 drop_all_but() { exec setpriv --bounding-set="-all,+${1//,/,+}" --inh-caps=-all "$self" --inside "$name" "$data"; }
 

@@ -6,7 +6,7 @@
 //! ```
 //!
 //! A machine is a few lines of bash in network, mount and PID namespaces of its own; nothing outside them changes. Its limits, umask and
-//! environment are those of whoever starts the cluster there. Settings: `KUBECTL`, `TRIERARCH_BINARY`.
+//! environment are those of the user who starts the cluster there. Settings: `KUBECTL`, `TRIERARCH_BINARY`.
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a test runner talks to people")]
 

@@ -63,7 +63,7 @@ pub(crate) fn cuts(data_dir: &Path, cuts: u32, random: &mut StdRng) -> Result<()
     finish_on(cluster, data_dir, machine)
 }
 
-/// Waits for so many further syncs, as long as somebody is there to make them.
+/// Waits for so many further syncs, as long as a master is there to make them.
 fn synced(machine: &Machine, more: u64, mut goes_on: impl FnMut() -> bool) -> Result<()> {
     let begin = machine.syncs();
     until("further syncs", TIMEOUT, || {

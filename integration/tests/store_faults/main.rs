@@ -135,7 +135,7 @@ impl World {
         if self.long { long } else { short }
     }
 
-    /// Who leads a group that is whole, and somebody who follows.
+    /// Who leads a group that is whole, and a follower.
     fn leader_and_follower(&self) -> Result<(&'static str, &'static str)> {
         let leader = self.cluster.settled(TIMEOUT)?;
         let leader = MASTERS.into_iter().find(|master| *master == leader).context("a stranger leads")?;

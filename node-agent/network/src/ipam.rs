@@ -1,6 +1,6 @@
 //! Which pod has which address of the node's block.
 //!
-//! Addresses are given out round the block, so that one that was freed rests as long as possible before somebody else gets it: clients
+//! Addresses are given out round the block, so that one that was freed rests as long as possible before another pod gets it: clients
 //! that still hold the old pod's address do not reach a stranger. The record on disk outlives the agent, as pods do.
 
 use std::{

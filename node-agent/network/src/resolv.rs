@@ -156,7 +156,7 @@ fn from_elsewhere(node: &Resolver, node_dns: &str) -> Resolver {
     Resolver { nameservers, options: for_others(&node.options), ..node.clone() }
 }
 
-/// Options for whoever asks by way of others. That a server may be trusted to have checked signatures holds for who has it on its own machine.
+/// Options for a client that asks by way of others. That a server may be trusted to have checked signatures holds for who has it on its own machine.
 fn for_others(options: &[String]) -> Vec<String> {
     options.iter().filter(|option| *option != "trust-ad").cloned().collect()
 }

@@ -77,7 +77,7 @@ impl Machine {
         ask(&self.elsewhere, RELAY, query, by_tcp)
     }
 
-    /// The addresses of a name, as somebody elsewhere learns them.
+    /// The addresses of a name, as a client elsewhere learns them.
     fn resolve(&self, name: &str) -> Vec<Ipv4Addr> {
         addresses(&self.ask(&query(name, RecordType::A), false))
     }

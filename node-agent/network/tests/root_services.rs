@@ -193,7 +193,7 @@ fn connections_outlive_the_agent_and_a_lost_table() {
     assert_eq!(read_line(&mut stream).unwrap(), "still here");
     assert_eq!(a.tcp(VIRTUAL, 80), format!("b {a_ip}"));
 
-    // Somebody emptied the tables: the next change puts everything back.
+    // Another program emptied the tables: the next change puts everything back.
     world.one.space.look("nft", &["flush", "ruleset"]);
     let mut changed = wanted();
     changed.ports[0].node_port = Some(30081);

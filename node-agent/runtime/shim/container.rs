@@ -19,7 +19,7 @@ pub(crate) struct Stream {
     pub(crate) sinks: Vec<Sink>,
 }
 
-/// Somebody attached to a stream.
+/// A client attached to a stream.
 pub(crate) struct Sink {
     pub(crate) fd: OwnedFd,
     pub(crate) pending: Vec<u8>,
@@ -195,7 +195,7 @@ impl Container {
         }
     }
 
-    /// Adds somebody to the streams; descriptors in the order input, output, error.
+    /// Adds a client to the streams; descriptors in the order input, output, error.
     pub(crate) fn attach(&mut self, mut fds: [Option<OwnedFd>; 3]) {
         if let Some(feeder) = fds[0].take()
             && self.stdin.is_some()

@@ -64,7 +64,7 @@ impl Log {
         Ok(log)
     }
 
-    /// Opens the path again, e.g. after somebody moved the file away.
+    /// Opens the path again, e.g. after the agent moved the file away.
     pub(crate) fn reopen(&mut self) -> std::io::Result<()> {
         let file = OpenOptions::new().append(true).create(true).mode(MODE).open(&self.path)?;
         self.size_bytes = file.metadata()?.len();

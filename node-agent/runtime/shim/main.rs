@@ -1,6 +1,6 @@
 //! The shim: one small process per pod that outlives the agent.
 //!
-//! It is the parent of every container's first process and of every exec, holds the pod's namespaces, copies output to logs and to whoever
+//! It is the parent of every container's first process and of every exec, holds the pod's namespaces, copies output to logs and to a client that
 //! is attached, and records exits on disk. It has one thread and one `poll`. The agent starts it with the listening socket as standard
 //! input, or as `/pause`, which only reaps.
 

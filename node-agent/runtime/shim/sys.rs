@@ -443,7 +443,7 @@ pub(crate) fn child_signals() -> Result<OwnedFd> {
     owned(c_long::from(unsafe { signalfd(-1, &raw const set, O_CLOEXEC as c_int | 0o4000) }))
 }
 
-/// Default actions for all signals; what was ignored by whoever started this process would stay ignored in every container.
+/// Default actions for all signals; what was ignored by the parent process would stay ignored in every container.
 pub(crate) fn default_signals() {
     for number in 1..65 {
         // SAFETY: zero is SIG_DFL; numbers that can't be changed are refused by the kernel.
@@ -451,7 +451,7 @@ pub(crate) fn default_signals() {
     }
 }
 
-/// Writing to somebody who left is an error, not the end.
+/// Writing to a client that left is an error, not the end.
 pub(crate) fn ignore_broken_pipes() {
     // SAFETY: one is SIG_IGN.
     unsafe { signal(13, 1) };

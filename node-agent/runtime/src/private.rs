@@ -32,7 +32,7 @@ pub fn create_dir(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Makes a directory as [`create_dir`] does, or leaves one as it is that others use as well, such as a disk with more than our data on it: whoever
+/// Makes a directory as [`create_dir`] does, or leaves one as it is that others use as well, such as a disk with more than our data on it: a user who
 /// calls closes what is his in there. `is_ours` knows the names of that.
 ///
 /// # Errors

@@ -26,7 +26,7 @@ const PATH_BYTES_MAX: usize = 3000;
 /// Removes a directory with all that is in it; an absent one is fine. Links are removed, not followed.
 ///
 /// # Errors
-/// Something could not be removed, e.g. since something is mounted on it, or somebody still adds to it; worth retrying.
+/// Something could not be removed, e.g. since something is mounted on it, or a process still adds to it; worth retrying.
 pub fn remove(path: &Path) -> io::Result<()> {
     let top = match openat(AT_FDCWD, path, DIRECTORY, Mode::empty()) {
         Err(Errno::ENOENT) => return Ok(()),

@@ -771,7 +771,7 @@ fn the_machines_other_users_find_nothing() {
     };
     assert!(nobody_reads(&world.rootfs.join("etc/passwd")), "the test itself works");
     assert!(!nobody_reads(&description) && !nobody_reads(&world.dir.path().join(format!("logs/{id}.log"))));
-    // what an earlier version left open, or somebody else made, is closed when the next agent takes over
+    // what an earlier version left open, or another program made, is closed when the next agent takes over
     std::fs::set_permissions(&state, std::fs::Permissions::from_mode(0o755)).unwrap();
     chown(&state, Some(65_534), None).unwrap();
     let again = World::open(world.dir.path(), &world.parent);

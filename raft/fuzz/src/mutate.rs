@@ -1,4 +1,4 @@
-//! Garbage that is nearly good: bytes that somebody wrote, with something wrong. The same number makes the same garbage.
+//! Garbage that is nearly good: bytes that a person wrote, with something wrong. The same number makes the same garbage.
 
 pub use trierarch_fuzz::dice::Dice;
 

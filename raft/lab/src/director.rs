@@ -1,4 +1,4 @@
-//! What is due now: the timeline, step by step, from the time and what members told. Whoever carries an experiment out asks again and again,
+//! What is due now: the timeline, step by step, from the time and what members told. The runner that carries an experiment out asks again and again,
 //! does what it is told, and need not know the file.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -20,11 +20,11 @@ pub enum Measure {
     Candidacies,
     /// Questions whether an election would be won.
     PreVotes,
-    /// Terms in which somebody stood and nobody won.
+    /// Terms in which a member stood and nobody won.
     SplitVotes,
     /// Votes refused.
     VotesRefused,
-    /// Milliseconds until somebody took the lead.
+    /// Milliseconds until a member took the lead.
     ElectionMs,
     /// The longest time in which a client had no write acknowledged, in milliseconds.
     WriteGapMs,
@@ -143,13 +143,15 @@ impl Measure {
     pub fn of(self, run: &Run, story: &Story, window: Window) -> Value {
         let count = |moments: &mut dyn Iterator<Item = u64>| Some(moments.filter(|at_ms| window.holds(*at_ms)).count() as u64);
         let elections = || story.candidacies.iter().filter(|candidacy| !candidacy.pre);
-        let begun = || story.reigns.iter().filter(|reign| !reign.from_before && window.holds(reign.from_ms));
+        let begun = || story.reigns.iter().filter(|leadership| !leadership.from_before && window.holds(leadership.from_ms));
         let answered =
             |outcome: Outcome| count(&mut run.writes.iter().filter(|write| write.outcome == outcome).map(|write| write.answered_ms));
         Value::Number(match self {
             Self::Leader => {
-                let last = story.reigns.iter().filter(|reign| reign.from_ms <= window.to_ms && reign.to_ms > window.from_ms);
-                return Value::Member { member: last.max_by_key(|reign| (reign.term, reign.from_ms)).map(|reign| reign.member) };
+                let last = story.reigns.iter().filter(|leadership| leadership.from_ms <= window.to_ms && leadership.to_ms > window.from_ms);
+                return Value::Member {
+                    member: last.max_by_key(|leadership| (leadership.term, leadership.from_ms)).map(|leadership| leadership.member),
+                };
             }
             Self::LeaderChanges => Some(begun().count() as u64),
             Self::TermsRaised => Some(terms_raised(story, window)),
@@ -158,11 +160,11 @@ impl Measure {
             Self::SplitVotes => {
                 let stood: BTreeSet<u64> =
                     elections().filter(|candidacy| window.holds(candidacy.at_ms)).map(|candidacy| candidacy.term).collect();
-                let won: BTreeSet<u64> = story.reigns.iter().map(|reign| reign.term).collect();
+                let won: BTreeSet<u64> = story.reigns.iter().map(|leadership| leadership.term).collect();
                 Some(stood.difference(&won).count() as u64)
             }
             Self::VotesRefused => count(&mut story.votes.iter().filter(|vote| vote.refused.is_some()).map(|vote| vote.at_ms)),
-            Self::ElectionMs => begun().map(|reign| reign.from_ms - window.from_ms).min(),
+            Self::ElectionMs => begun().map(|leadership| leadership.from_ms - window.from_ms).min(),
             Self::WriteGapMs => longest_gap(run, window),
             Self::AcknowledgedWrites => answered(Outcome::Acknowledged),
             Self::RefusedWrites => answered(Outcome::Refused),
@@ -200,11 +202,11 @@ fn longest_gap(run: &Run, window: Window) -> Option<u64> {
 }
 
 fn leaders_at_once(story: &Story, window: Window) -> u64 {
-    let reigns = || story.reigns.iter().filter(|reign| reign.to_ms > window.from_ms && reign.from_ms <= window.to_ms);
+    let leaderships = || story.reigns.iter().filter(|leadership| leadership.to_ms > window.from_ms && leadership.from_ms <= window.to_ms);
     // the most at once are there when one of them begins
     let at = |at_ms: u64| {
-        let leading = reigns().filter(|reign| reign.from_ms <= at_ms && at_ms < reign.to_ms);
-        leading.map(|reign| reign.member).collect::<BTreeSet<_>>().len() as u64
+        let leading = leaderships().filter(|leadership| leadership.from_ms <= at_ms && at_ms < leadership.to_ms);
+        leading.map(|leadership| leadership.member).collect::<BTreeSet<_>>().len() as u64
     };
-    reigns().map(|reign| at(reign.from_ms.max(window.from_ms))).max().unwrap_or(0)
+    leaderships().map(|leadership| at(leadership.from_ms.max(window.from_ms))).max().unwrap_or(0)
 }

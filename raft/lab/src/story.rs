@@ -9,6 +9,10 @@ use trierarch_raft::{NodeId, Term};
 use crate::experiment::Verb;
 use crate::recording::{Run, Sight, Standing};
 
+// released under this name
+#[doc(hidden)]
+pub use self::Leadership as Reign;
+
 /// Peers that are asked within so many milliseconds belong to one question.
 const ROUND_MS: u64 = 40;
 
@@ -19,7 +23,7 @@ pub struct Story {
     /// How each member stood, without gaps.
     pub lanes: BTreeMap<NodeId, Vec<Part>>,
     /// Who led, in the order of time.
-    pub reigns: Vec<Reign>,
+    pub reigns: Vec<Leadership>,
     /// Who asked for votes.
     pub candidacies: Vec<Candidacy>,
     /// Who voted, and how.
@@ -49,7 +53,7 @@ pub struct Part {
 /// A time in which a member led.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Reign {
+pub struct Leadership {
     /// Who.
     pub member: NodeId,
     /// In which term.
@@ -154,8 +158,8 @@ pub fn tell(run: &Run) -> Story {
     for (member, lane) in lanes {
         story.lanes.insert(member, lane.end(run.ended_ms));
     }
-    let reigns = story.lanes.iter().flat_map(|(member, parts)| {
-        parts.iter().filter(|part| part.role == "leader").map(|part| Reign {
+    let leaderships = story.lanes.iter().flat_map(|(member, parts)| {
+        parts.iter().filter(|part| part.role == "leader").map(|part| Leadership {
             member: *member,
             term: part.term,
             from_ms: part.from_ms,
@@ -163,21 +167,21 @@ pub fn tell(run: &Run) -> Story {
             from_before: part.from_ms == 0,
         })
     });
-    story.reigns = joined(reigns.collect());
+    story.reigns = joined(leaderships.collect());
     story
 }
 
-/// A leader that was stopped for a while leads on in the same term: that is one reign.
-fn joined(mut reigns: Vec<Reign>) -> Vec<Reign> {
-    reigns.sort_by_key(|reign| (reign.term, reign.member, reign.from_ms));
-    let mut joined: Vec<Reign> = Vec::new();
-    for reign in reigns {
+/// A leader that was stopped for a while leads on in the same term: that is one leadership.
+fn joined(mut leaderships: Vec<Leadership>) -> Vec<Leadership> {
+    leaderships.sort_by_key(|leadership| (leadership.term, leadership.member, leadership.from_ms));
+    let mut joined: Vec<Leadership> = Vec::new();
+    for leadership in leaderships {
         match joined.last_mut() {
-            Some(last) if (last.term, last.member) == (reign.term, reign.member) => last.to_ms = reign.to_ms,
-            _ => joined.push(reign),
+            Some(last) if (last.term, last.member) == (leadership.term, leadership.member) => last.to_ms = leadership.to_ms,
+            _ => joined.push(leadership),
         }
     }
-    joined.sort_by_key(|reign| (reign.from_ms, reign.term));
+    joined.sort_by_key(|leadership| (leadership.from_ms, leadership.term));
     joined
 }
 

@@ -87,7 +87,7 @@ pub(crate) fn counts_on_leader(silence: Duration, timers: Timers, activity: Acti
 
 /// After how long a silence of its leader raft's clock may tick. While idle, that is when a member that drew this time-out would be a candidate, and
 /// then as much later as the leader may speak later: what may get lost, or be late, is the same. Otherwise raft itself counts from its shortest time-out.
-pub(crate) fn patience(timers: Timers, drawn_while_idle: Option<Duration>) -> Duration {
+pub(crate) fn timeout(timers: Timers, drawn_while_idle: Option<Duration>) -> Duration {
     match drawn_while_idle {
         Some(drawn) => lease(timers) + drawn + beat(timers, Activity::Quiet).saturating_sub(heartbeat(timers)),
         None => Duration::from_millis(timers.election_min_ms),
@@ -159,8 +159,8 @@ mod tests {
         };
         assert_eq!(all(beat), [ms(100), ms(100), ms(500)]);
         assert_eq!(all(missed_after), [ms(300), ms(700), ms(700)]);
-        assert_eq!(patience(TIMERS, None), ms(150));
-        assert_eq!((patience(TIMERS, Some(ms(150))), patience(TIMERS, Some(ms(299)))), (ms(850), ms(999)));
+        assert_eq!(timeout(TIMERS, None), ms(150));
+        assert_eq!((timeout(TIMERS, Some(ms(150))), timeout(TIMERS, Some(ms(299)))), (ms(850), ms(999)));
     }
 
     #[test]
@@ -180,7 +180,7 @@ mod tests {
             let drawn = ms((timers.election_min_ms + drawn).min(timers.election_max_ms));
             let rare = beat(timers, Activity::Quiet);
             let usual = lease(timers) + drawn - heartbeat(timers);
-            prop_assert_eq!(patience(timers, Some(drawn)) - rare, usual);
+            prop_assert_eq!(timeout(timers, Some(drawn)) - rare, usual);
         }
 
         /// A follower that counts as usual hears as usual, whenever something is written and whenever it looks at its log besides. The leader looks at its own

@@ -24,7 +24,7 @@ use crate::runtime::timer::Timer;
 struct Pace {
     heartbeat: Duration,
     beat: Duration,
-    patience: Duration,
+    timeout: Duration,
 }
 
 /// What is to be done now.
@@ -41,10 +41,10 @@ enum Act {
 }
 
 /// The next step of a member that leads, or last heard a leader `silence` ago, and woke up so `late`: what to do, and how much later the one after it
-/// comes. No election begins before `patience` has passed in silence, whatever is left of the leader's lease.
+/// comes. No election begins before `timeout` has passed in silence, whatever is left of the leader's lease.
 fn step(leads: bool, silence: Duration, late: Duration, pace: Pace) -> (Act, Duration) {
-    let Pace { heartbeat, beat, patience } = pace;
-    let rest = patience.saturating_sub(silence);
+    let Pace { heartbeat, beat, timeout } = pace;
+    let rest = timeout.saturating_sub(silence);
     match (leads, rest.is_zero()) {
         (true, _) => (Act::Beat, beat),
         (false, false) => (Act::Rest, rest),
@@ -71,7 +71,7 @@ pub(crate) async fn keep_time(core: Arc<Core>) {
         let pace = Pace {
             heartbeat: idle_heartbeat::beat(timers, Activity::Busy),
             beat: idle_heartbeat::beat(timers, activity),
-            patience: idle_heartbeat::patience(timers, drawn_while_idle),
+            timeout: idle_heartbeat::timeout(timers, drawn_while_idle),
         };
         let (act, pause) = step(leader == Some(core.config.node_id), silence, late, pace);
         core.let_tick(act == Act::Tick);
@@ -106,9 +106,9 @@ mod tests {
     const USUAL: Pace = pace(100, 150);
     const WHILE_IDLE: Pace = pace(500, 870);
 
-    const fn pace(beat_ms: u64, patience_ms: u64) -> Pace {
-        let [heartbeat, beat, patience] = [Duration::from_millis(100), Duration::from_millis(beat_ms), Duration::from_millis(patience_ms)];
-        Pace { heartbeat, beat, patience }
+    const fn pace(beat_ms: u64, timeout_ms: u64) -> Pace {
+        let [heartbeat, beat, timeout] = [Duration::from_millis(100), Duration::from_millis(beat_ms), Duration::from_millis(timeout_ms)];
+        Pace { heartbeat, beat, timeout }
     }
 
     fn check(leads: bool, silence_ms: u64, late_ms: u64, act: Act, pause_ms: u64) {

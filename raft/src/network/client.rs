@@ -103,10 +103,10 @@ impl Peers {
         }
     }
 
-    async fn connect(&self, target: NodeId, address: &str, purpose: Purpose, patience: Duration) -> io::Result<Arc<Link>> {
+    async fn connect(&self, target: NodeId, address: &str, purpose: Purpose, time_limit: Duration) -> io::Result<Arc<Link>> {
         let introduction = self.acquaintances.own;
         let hello = Hello { cluster_id: self.cluster_id.clone(), from: self.node_id, to: target, purpose, introduction };
-        let connected = Link::connect(&self.environment, address, &hello, self.tls.as_ref(), patience).await.and_then(|link| {
+        let connected = Link::connect(&self.environment, address, &hello, self.tls.as_ref(), time_limit).await.and_then(|link| {
             let checked = self.acquaintances.check(target, &link.introduction);
             checked.map(|()| link).map_err(|reason| io::Error::new(io::ErrorKind::PermissionDenied, reason))
         });
@@ -213,22 +213,22 @@ pub(crate) struct PeerClient {
 type RpcError = RPCError<TypeConfig>;
 
 impl PeerClient {
-    async fn link(&mut self, patience: Duration) -> Result<Arc<Link>, RpcError> {
+    async fn link(&mut self, time_limit: Duration) -> Result<Arc<Link>, RpcError> {
         let link = match self.link.as_ref().filter(|link| link.is_open()) {
             Some(link) => Arc::clone(link),
-            None => self.connect(patience).await?,
+            None => self.connect(time_limit).await?,
         };
         // every time: of two that take turns, the one that is used counts
         self.peers.keep(self.target, self.purpose, &link);
         Ok(link)
     }
 
-    async fn connect(&mut self, patience: Duration) -> Result<Arc<Link>, RpcError> {
+    async fn connect(&mut self, time_limit: Duration) -> Result<Arc<Link>, RpcError> {
         if self.missed.is_some_and(|missed| clock::since(missed) < RECONNECT_PAUSE) {
             return Err(RpcError::Unreachable(Unreachable::from_string("the peer could not be reached a moment ago")));
         }
-        let patience = patience.clamp(Duration::from_millis(10), CONNECT_TIMEOUT);
-        match self.peers.connect(self.target, &self.address, self.purpose, patience).await {
+        let time_limit = time_limit.clamp(Duration::from_millis(10), CONNECT_TIMEOUT);
+        match self.peers.connect(self.target, &self.address, self.purpose, time_limit).await {
             Ok(link) => {
                 self.missed = None;
                 self.link = Some(Arc::clone(&link));
@@ -242,17 +242,17 @@ impl PeerClient {
         }
     }
 
-    async fn ask(&mut self, request: &Request, action: RPCTypes, patience: Duration) -> Result<Response, RpcError> {
-        let link = self.link(patience).await?;
-        match tokio::time::timeout(patience, link.start(request)).await {
+    async fn ask(&mut self, request: &Request, action: RPCTypes, time_limit: Duration) -> Result<Response, RpcError> {
+        let link = self.link(time_limit).await?;
+        match tokio::time::timeout(time_limit, link.start(request)).await {
             Ok(answer) => answer.map_err(|_closed| connection_ended()),
-            Err(_elapsed) => Err(RpcError::Timeout(self.timed_out(action, patience))),
+            Err(_elapsed) => Err(RpcError::Timeout(self.timed_out(action, time_limit))),
         }
     }
 
     /// Sends a heartbeat. Raft does not wait for the answer for longer than to the next one, and no timer but its own is needed for that.
-    async fn beat(&mut self, append: Append, patience: Duration) -> Result<Response, RpcError> {
-        let link = self.link(patience).await?;
+    async fn beat(&mut self, append: Append, time_limit: Duration) -> Result<Response, RpcError> {
+        let link = self.link(time_limit).await?;
         link.start(&Request::AppendOne(append)).await.map_err(|_closed| connection_ended())
     }
 
@@ -300,7 +300,7 @@ impl PeerClient {
         &mut self,
         rpc: &VoteRequest<TypeConfig>,
         pre_vote: bool,
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<VoteResponse<TypeConfig>, RpcError> {
         let (vote, last) = (VoteRecord::from(&rpc.vote), rpc.last_log_id.map(Into::into));
         let (term, peer) = (vote.term, self.target);
@@ -309,7 +309,7 @@ impl PeerClient {
             false => Request::Vote { vote, last, transfer: rpc.leadership_transfer },
         };
         self.peers.environment.tell(term, || Event::VoteAsked { peer, pre_vote });
-        match self.ask(&request, RPCTypes::Vote, patience).await? {
+        match self.ask(&request, RPCTypes::Vote, time_limit).await? {
             Response::Voted { vote: answered, last: their_last, granted } => {
                 self.peers.environment.tell(term, || {
                     let asked = (vote.voted_for, term, last);
@@ -438,10 +438,10 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         Box::pin(async move {
             if self.purpose == Purpose::Heartbeat {
                 // one request now and then: a pipeline would be begun and ended for each
-                let patience = option.soft_ttl();
+                let time_limit = option.soft_ttl();
                 let answers = futures::stream::unfold((self, input), move |(client, mut input)| async move {
                     let beat = append(&client.peers, &input.next().await?);
-                    let answer = client.beat(beat, patience).await.and_then(appended);
+                    let answer = client.beat(beat, time_limit).await.and_then(appended);
                     Some((answer, (client, input)))
                 });
                 return Ok(Box::pin(answers) as BoxStream<'s, _>);
@@ -452,7 +452,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             let input = futures::stream::once(std::future::ready(first)).chain(input);
             let link = self.link(option.soft_ttl()).await?;
             let session = NEXT_SESSION.fetch_add(1, Ordering::Relaxed);
-            let patience = option.soft_ttl().max(APPEND_TIMEOUT);
+            let time_limit = option.soft_ttl().max(APPEND_TIMEOUT);
             let client = &*self;
             let appending = Arc::new(Appending::begin(&client.peers, client.target, session));
             let may_wait = {
@@ -469,7 +469,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                     let answer = if only_commits { link.start_patiently(&request, COMMIT_TIMEOUT) } else { link.start(&request) };
                     let (link, appending) = (Arc::clone(&link), Arc::clone(&appending));
                     async move {
-                        match tokio::time::timeout(patience, answer).await {
+                        match tokio::time::timeout(time_limit, answer).await {
                             Ok(Ok(response)) => {
                                 appending.answered(&response);
                                 appended(response)
@@ -477,7 +477,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
                             Ok(Err(_closed)) => Err(connection_ended()),
                             Err(_elapsed) => {
                                 link.close();
-                                Err(RpcError::Timeout(client.timed_out(RPCTypes::AppendEntries, patience)))
+                                Err(RpcError::Timeout(client.timed_out(RPCTypes::AppendEntries, time_limit)))
                             }
                         }
                     }

@@ -27,7 +27,7 @@ pub(crate) struct Link {
     pub(crate) introduction: Introduction,
     next_id: AtomicU64,
     requests: Line<Outgoing>,
-    /// Ends the patience of requests that are queued.
+    /// Ends the delay of requests that are queued.
     hurry: Arc<Notify>,
     /// Announced when a caller hurries, too: the pause before the next request must not take that from those that are queued.
     pub(crate) hurried: Arc<Notify>,
@@ -61,13 +61,13 @@ impl Link {
     /// Connects and introduces this member.
     ///
     /// # Errors
-    /// The peer is not reachable within `patience`, or refuses (it belongs to another cluster, say).
+    /// The peer is not reachable within `timeout`, or refuses (it belongs to another cluster, say).
     pub(crate) async fn connect(
         environment: &Environment,
         address: &str,
         hello: &Hello,
         tls: Option<&PeerTls>,
-        patience: Duration,
+        timeout: Duration,
     ) -> io::Result<Arc<Self>> {
         let faults = environment.faults();
         let connecting = async {
@@ -92,7 +92,7 @@ impl Link {
             }
         };
         let (stream, introduction) =
-            tokio::time::timeout(patience, connecting).await.map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))??;
+            tokio::time::timeout(timeout, connecting).await.map_err(|_elapsed| io::Error::from(io::ErrorKind::TimedOut))??;
         Ok(Self::over(stream, introduction, environment, hello))
     }
 
@@ -120,8 +120,8 @@ impl Link {
     }
 
     /// As [`Link::start`], for a request that may wait so long for the next one, or for [`Link::hurry`].
-    pub(crate) fn start_patiently(&self, request: &Request, patience: Duration) -> oneshot::Receiver<Response> {
-        self.send(|id| Outgoing::patient(id, request, patience))
+    pub(crate) fn start_patiently(&self, request: &Request, delay_max: Duration) -> oneshot::Receiver<Response> {
+        self.send(|id| Outgoing::patient(id, request, delay_max))
     }
 
     /// Lets no request wait any longer; if none does, the next one does not.

@@ -22,18 +22,18 @@ const WRITE_BYTES: usize = 256 << 10;
 pub(crate) struct Outgoing {
     bytes: Vec<u8>,
     /// For how long it may wait for company.
-    patience: Option<Duration>,
+    delay_max: Option<Duration>,
 }
 
 impl Outgoing {
     /// A message that leaves as soon as it can.
     pub(crate) fn new<T: Serialize>(id: u64, message: &T) -> Self {
-        Self { bytes: frame::encode(id, message), patience: None }
+        Self { bytes: frame::encode(id, message), delay_max: None }
     }
 
     /// A message that may wait so long for another one.
-    pub(crate) fn patient<T: Serialize>(id: u64, message: &T, patience: Duration) -> Self {
-        Self { patience: Some(patience), ..Self::new(id, message) }
+    pub(crate) fn patient<T: Serialize>(id: u64, message: &T, delay_max: Duration) -> Self {
+        Self { delay_max: Some(delay_max), ..Self::new(id, message) }
     }
 }
 
@@ -78,7 +78,7 @@ impl Buf for Frames {
     }
 }
 
-/// Writes queued frames, many at a time when they queue up. `hurry` ends their patience.
+/// Writes queued frames, many at a time when they queue up. `hurry` ends their delay.
 pub(crate) async fn write_frames(
     mut writer: impl AsyncWrite + Unpin,
     mut queued: mpsc::UnboundedReceiver<Outgoing>,
@@ -106,10 +106,10 @@ async fn next_frames(queued: &mut mpsc::UnboundedReceiver<Outgoing>, hurry: &Not
     let mut frames = Frames::default();
     let first = queued.recv().await?;
     frames.push(first.bytes);
-    if let Some(patience) = first.patience {
+    if let Some(delay_max) = first.delay_max {
         // what has come when the time is over is kept
         tokio::select! {
-            _over = tokio::time::timeout(patience, wait_for_company(queued, &mut frames)) => {}
+            _over = tokio::time::timeout(delay_max, wait_for_company(queued, &mut frames)) => {}
             () = hurry.notified() => {}
         }
     }
@@ -125,7 +125,7 @@ async fn next_frames(queued: &mut mpsc::UnboundedReceiver<Outgoing>, hurry: &Not
 async fn wait_for_company(queued: &mut mpsc::UnboundedReceiver<Outgoing>, frames: &mut Frames) {
     while let Some(next) = queued.recv().await {
         frames.push(next.bytes);
-        if next.patience.is_none() {
+        if next.delay_max.is_none() {
             return;
         }
     }

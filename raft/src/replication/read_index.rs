@@ -57,8 +57,8 @@ pub(crate) async fn serve_reads(core: Arc<Core>, mut requests: mpsc::Receiver<Re
 impl Core {
     /// The index that a linearizable read must see, if this member leads. Without an answer for as long as a lease lasts it does not.
     pub(crate) async fn read_index_as_leader(&self) -> Response {
-        let patience = Duration::from_millis(self.raft_core.timers().election_max_ms);
-        match tokio::time::timeout(patience, self.confirmed_index()).await {
+        let timeout = Duration::from_millis(self.raft_core.timers().election_max_ms);
+        match tokio::time::timeout(timeout, self.confirmed_index()).await {
             Ok(Some(index)) => Response::ReadIndex(index),
             Ok(None) | Err(_) => Response::NotLeader { maybe_proposed: false },
         }

@@ -19,8 +19,8 @@ pub(crate) fn since(reading: Instant) -> Duration {
     now().saturating_duration_since(reading)
 }
 
-/// A moment from which a caller may wait `patience`; far away instead of overflowing.
-pub(crate) fn deadline(patience: Duration) -> Instant {
+/// A moment from which a caller may wait `timeout`; far away instead of overflowing.
+pub(crate) fn deadline(timeout: Duration) -> Instant {
     let now = now();
-    now.checked_add(patience).unwrap_or_else(|| now + Duration::from_secs(365 * 24 * 3600))
+    now.checked_add(timeout).unwrap_or_else(|| now + Duration::from_secs(365 * 24 * 3600))
 }

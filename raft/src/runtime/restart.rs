@@ -81,7 +81,7 @@ impl Core {
     /// A core that was started knows of no lease: without listening first, it would ask for votes against a living leader.
     async fn elect_after_listening(self: Arc<Self>, timers: Timers, since: Instant) {
         let heartbeat = Duration::from_millis(timers.heartbeat_ms);
-        let patience = Duration::from_millis(timers.election_max_ms * 2).max(idle_heartbeat::missed_after(timers, Activity::Quiet));
+        let timeout = Duration::from_millis(timers.election_max_ms * 2).max(idle_heartbeat::missed_after(timers, Activity::Quiet));
         let is_alone = self.metrics().membership_config.membership().voter_ids().all(|id| id == self.config.node_id);
         let hearing = async {
             while !is_alone && *self.heard.lock() <= since {
@@ -89,7 +89,7 @@ impl Core {
             }
         };
         tokio::select! {
-            _heard = tokio::time::timeout(patience, hearing) => {}
+            _heard = tokio::time::timeout(timeout, hearing) => {}
             () = self.closing.cancelled() => return,
         }
         self.let_elect();

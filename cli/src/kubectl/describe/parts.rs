@@ -83,7 +83,7 @@ pub fn annotations(title: &str, annotations: &Value) -> String {
     out
 }
 
-/// `Controlled By:`, if somebody does.
+/// `Controlled By:`, if there is a controller.
 pub fn controller(object: &Value) -> String {
     let owners = object["metadata"]["ownerReferences"].as_array().map(Vec::as_slice).unwrap_or_default();
     owners

@@ -19,7 +19,7 @@ use crate::kubectl::select::{self, Found, Narrow, Wanted};
 use crate::kubectl::session::Session;
 use crate::kubectl::three_way;
 
-/// A conflict is somebody else's change in between; so often the patch is made again.
+/// A conflict is another client's change in between; so often the patch is made again.
 const ATTEMPTS: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(500);
 

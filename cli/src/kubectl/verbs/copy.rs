@@ -190,7 +190,7 @@ fn is_broken_pipe(error: &anyhow::Error) -> bool {
     error.downcast_ref::<std::io::Error>().is_some_and(|error| error.kind() == std::io::ErrorKind::BrokenPipe)
 }
 
-/// Hands the archive that a container writes to whoever unpacks it.
+/// Hands the archive that a container writes to the unpacker.
 struct Arriving {
     archive: PipeWriter,
     bytes: u64,
@@ -242,7 +242,7 @@ async fn download(session: &Session, ask: Ask, from: &str, to: &str, retries: i6
     }
 }
 
-/// Waits until somebody wants the program to end.
+/// Waits until a user wants the program to end.
 ///
 /// # Errors
 /// [`Exit`] with what a shell expects of a program that has ended so.

@@ -87,7 +87,7 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     }
     text.push_str(&format!("KIND:       {}\nVERSION:    {}\n\n", resource.kind, resource.version));
     emit(&escaped(&text))?;
-    // whoever defines a kind writes its descriptions
+    // the author of a kind writes its descriptions
     emit(&escaped(&explain(schemas, schema, fields, args.recursive)?))
 }
 

@@ -212,16 +212,16 @@ async fn find(session: &Session, args: &Args) -> anyhow::Result<Vec<Value>> {
     if args.all_pods {
         return pods::all(session, word).await;
     }
-    let patience = duration::parse(&args.pod_running_timeout)?.max(Duration::from_secs(1));
+    let timeout = duration::parse(&args.pod_running_timeout)?.max(Duration::from_secs(1));
     if word.contains('/') && !word.starts_with("pod") && !word.starts_with("po/") {
         let all = pods::all(session, word).await?;
-        let pod = pods::one(session, word, patience).await?;
+        let pod = pods::one(session, word, timeout).await?;
         if all.len() > 1 {
             note(format!("Found {} pods, using pod/{}", all.len(), pod["metadata"]["name"].as_str().unwrap_or_default()));
         }
         return Ok(vec![pod]);
     }
-    Ok(vec![pods::one(session, word, patience).await?])
+    Ok(vec![pods::one(session, word, timeout).await?])
 }
 
 /// Copies a log as it comes; with a prefix, line by line.

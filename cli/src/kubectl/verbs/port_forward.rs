@@ -55,7 +55,7 @@ struct Pair {
     remote: u16,
 }
 
-/// Carries it out; ends with the user's patience or the pod.
+/// Carries it out; ends when the user interrupts it or the pod ends.
 ///
 /// # Errors
 /// In kubectl's words.
@@ -66,11 +66,11 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
             Usage { verb: "port-forward", message: "error: TYPE/NAME and list of ports are required for port-forward".to_owned() }.into()
         );
     };
-    let patience = duration::parse(&args.pod_running_timeout)?;
+    let timeout = duration::parse(&args.pod_running_timeout)?;
     let owner = pods::object(session, word).await?;
-    let pod = pods::one(session, word, patience).await?;
+    let pod = pods::one(session, word, timeout).await?;
     if pod["status"]["phase"] != "Running" {
-        pods::until_running(session, &pod, patience, false).await.with_context(|| {
+        pods::until_running(session, &pod, timeout, false).await.with_context(|| {
             format!(
                 "unable to forward port because pod is not running. Current status={}",
                 pod["status"]["phase"].as_str().unwrap_or_default()
@@ -261,7 +261,7 @@ async fn forward(client: &Client, path: &str, mut stream: TcpStream, port: u16) 
             }
         }
     }
-    // whoever is still there is told; whoever is not need not be
+    // a client that is still there is told; any other need not be
     let _gone = write.shutdown().await;
     let _closed = send.close().await;
     Ok(())

@@ -23,7 +23,7 @@ struct Process {
     name: String,
 }
 
-/// Returns when the node's containers have ended. Whoever waits for that decides how long.
+/// Returns when the node's containers have ended. The caller decides how long.
 ///
 /// # Errors
 /// When the node's processes cannot be seen.

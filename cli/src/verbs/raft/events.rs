@@ -73,7 +73,7 @@ pub async fn run(reach: &Reach, args: &Args) -> anyhow::Result<()> {
 async fn listen(reach: &Reach, master: &Master, args: &Args, told: mpsc::UnboundedSender<Line>) {
     loop {
         if let Err(error) = listen_once(reach, master, args, &told).await {
-            // whoever shows them ends last
+            // the task that shows them ends last
             let _shown = told.send(Line::Text(format!("{:<4}{error:#}", master.name)));
         }
         if !args.follow {

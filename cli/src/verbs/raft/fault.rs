@@ -72,7 +72,7 @@ pub struct AddArgs {
     /// What goes wrong
     #[arg(value_parser = ["drop", "delay", "duplicate", "reorder", "pause", "slow-sync"])]
     pub kind: String,
-    /// On which master, such as m1; leader stands for whoever leads now (may be given several times)
+    /// On which master, such as m1; leader stands for the master that leads now (may be given several times)
     #[arg(long, required = true)]
     pub master: Vec<String>,
     /// With which other master, such as m2 or its number; all of them if left out

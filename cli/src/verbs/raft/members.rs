@@ -19,12 +19,12 @@ pub async fn transfer(reach: &Reach, to: Option<&str>) -> anyhow::Result<()> {
         return Ok(());
     };
     let group = reach.group().await?;
-    let heir = reach.member_of(&group, name)?;
+    let successor = reach.member_of(&group, name)?;
     // it is asked for anyhow: another one may lead by now
-    reach.post(&format!("/raft/v1/transfer?to={heir}")).await?;
-    match group["leader"] == heir {
-        true => println!("Member {heir} leads already."),
-        false => println!("Leadership was handed over to member {heir}."),
+    reach.post(&format!("/raft/v1/transfer?to={successor}")).await?;
+    match group["leader"] == successor {
+        true => println!("Member {successor} leads already."),
+        false => println!("Leadership was handed over to member {successor}."),
     }
     Ok(())
 }

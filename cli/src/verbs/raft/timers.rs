@@ -1,4 +1,4 @@
-//! `trierarch raft timers`: how often a leader speaks, and when the others lose patience.
+//! `trierarch raft timers`: how often a leader speaks, and when the others stop waiting for it.
 
 use std::time::Duration;
 

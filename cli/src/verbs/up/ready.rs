@@ -99,8 +99,8 @@ impl Seen {
 /// Returns when masters and nodes are ready. A master with a damaged store is replaced, as long as the others are a majority.
 ///
 /// # Errors
-/// [`Unusable`]; or what was still missing after `patience`.
-pub async fn wait(topology: &Topology, began: Beginning, patience: Duration) -> anyhow::Result<()> {
+/// [`Unusable`]; or what was still missing after `time_limit`.
+pub async fn wait(topology: &Topology, began: Beginning, time_limit: Duration) -> anyhow::Result<()> {
     let mut progress = Progress { line: String::new(), terminal: std::io::stderr().is_terminal(), started: began.at };
     let (client, _) = kubeconfig::client(&[topology.kubeconfig()], None, "trierarch-up")?;
     let reach = Reach::find(&topology.data_dir).await?;
@@ -131,7 +131,7 @@ pub async fn wait(topology: &Topology, began: Beginning, patience: Duration) -> 
                 continue;
             }
             if !damaged.is_empty() {
-                replace(&reach, &damaged, patience).await?;
+                replace(&reach, &damaged, time_limit).await?;
                 continue;
             }
             // members of an earlier run vote by the book, whether they run or not
@@ -145,11 +145,11 @@ pub async fn wait(topology: &Topology, began: Beginning, patience: Duration) -> 
             }
         }
     };
-    let outcome = tokio::time::timeout(patience, ready).await;
+    let outcome = tokio::time::timeout(time_limit, ready).await;
     match outcome {
         Ok(outcome) => outcome,
         Err(_elapsed) => {
-            bail!("not ready after {} s: {text}; the logs are in {}", patience.as_secs(), topology.data_dir.join("log").display())
+            bail!("not ready after {} s: {text}; the logs are in {}", time_limit.as_secs(), topology.data_dir.join("log").display())
         }
     }
 }
@@ -163,10 +163,10 @@ fn has_majority(masters: usize, damaged: usize) -> bool {
     (masters - damaged.min(masters)) * 2 > masters
 }
 
-async fn replace(reach: &Reach, damaged: &BTreeSet<String>, patience: Duration) -> anyhow::Result<()> {
+async fn replace(reach: &Reach, damaged: &BTreeSet<String>, time_limit: Duration) -> anyhow::Result<()> {
     for name in damaged {
         eprintln!("The store of {name} is damaged: it is set aside, and the others give {name} a new one");
-        members::replace(reach, name, patience.as_secs()).await?;
+        members::replace(reach, name, time_limit.as_secs()).await?;
     }
     Ok(())
 }

@@ -39,7 +39,7 @@ fn default(namespace: &mut Value) {
     }
 }
 
-/// Whoever sets such a label relies on it.
+/// A user who sets such a label relies on it.
 fn warnings(namespace: &Value) -> Vec<String> {
     let labels = members(&namespace["metadata"], "labels").map(|(key, _)| key.as_str());
     let found: Vec<&str> = labels.filter(|key| key.starts_with(POD_SECURITY)).collect();

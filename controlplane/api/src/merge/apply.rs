@@ -29,7 +29,7 @@ pub struct Writer<'a> {
     pub now: jiff::Timestamp,
 }
 
-/// A field that somebody else owns with another value.
+/// A field that another manager owns with another value.
 struct Conflict {
     manager: ManagerId,
     path: Vec<Element>,
@@ -172,7 +172,7 @@ fn prune(shape: Shape<'_>, merged: Value, last: &FieldSet, managers: &Managers) 
     let pruned = granular::remove(shape, &merged, &last);
     let all = granular::with_named_fields(shape, &granular::fields_of(shape, &merged));
     let kept = FieldSet::union(managers.0.values().map(|owned| &owned.fields));
-    // what somebody owns comes back, and so does what contains it
+    // what a manager owns comes back, and so does what contains it
     let mut gone = all.clone();
     gone.subtract(&granular::with_named_fields(shape, &granular::fields_of(shape, &pruned)));
     gone.subtract(&granular::with_named_fields(shape, &kept));

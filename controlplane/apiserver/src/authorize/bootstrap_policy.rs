@@ -68,7 +68,7 @@ async fn withdraw(local: &Local, name: &str, group: &str) -> Result<(), ApiError
             Some(left) => local.update(&found.key(), left, None).await.map(drop),
         };
         match outcome {
-            // somebody else has changed or removed it meanwhile
+            // an administrator has changed or removed it meanwhile
             Err(error) if matches!(error.reason, Reason::Conflict | Reason::NotFound) => {}
             other => return other,
         }

@@ -48,7 +48,7 @@ fn of_node(snapshot: &dyn Snapshot, node: &str, info: &RequestInfo) -> Result<()
         ("", "secrets" | "configmaps", "") => related(&info.resource),
         ("", "secrets" | "configmaps", _) => refuse("cannot read subresource"),
         ("", "persistentvolumeclaims", "") | ("resource.k8s.io", "resourceclaims", "") if verb == "get" => related(&info.resource),
-        // whoever adds one of these kinds says here, and in `pipeline::node_restriction`, which of its objects are a node's
+        // the change that adds one of these kinds says here, and in `pipeline::node_restriction`, which of its objects are a node's
         ("", "persistentvolumes" | "persistentvolumeclaims", _)
         | ("resource.k8s.io", _, _)
         | ("storage.k8s.io", "csinodes" | "volumeattachments", _) => refuse("can only get individual resources of this type"),

@@ -11,9 +11,9 @@ pub(super) const FIRST_REQUEST: Duration = Duration::from_secs(30);
 /// How long it may be open between requests.
 pub(super) const KEEP_ALIVE: Duration = Duration::from_secs(120);
 /// How long a client has to answer that it has heard of the end.
-const FAREWELL: Duration = Duration::from_secs(10);
+const WIND_DOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What becomes of a connection that somebody looks at.
+/// What becomes of a connection that the server looks at.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Next {
     /// It goes on; look again after this time.
@@ -30,7 +30,7 @@ fn next(has_begun: bool, quiet: Option<Duration>, winding_down: bool) -> Next {
         _ if !has_begun => Next::End,
         None => Next::Look(KEEP_ALIVE),
         Some(_) if winding_down => Next::End,
-        Some(quiet) if quiet >= KEEP_ALIVE => Next::WindDown(FAREWELL),
+        Some(quiet) if quiet >= KEEP_ALIVE => Next::WindDown(WIND_DOWN_TIMEOUT),
         Some(quiet) => Next::Look(KEEP_ALIVE - quiet),
     }
 }
@@ -98,7 +98,7 @@ mod tests {
             (true, None, false, Next::Look(KEEP_ALIVE)),
             (true, None, true, Next::Look(KEEP_ALIVE)),
             (true, Some(second), false, Next::Look(KEEP_ALIVE - second)),
-            (true, Some(KEEP_ALIVE), false, Next::WindDown(FAREWELL)),
+            (true, Some(KEEP_ALIVE), false, Next::WindDown(WIND_DOWN_TIMEOUT)),
             (true, Some(KEEP_ALIVE), true, Next::End),
         ] {
             assert_eq!(next(has_begun, quiet, winding_down), expected, "{has_begun} {quiet:?} {winding_down}");

@@ -1,6 +1,6 @@
 //! How many connections a master holds, and which of them goes when there are too many.
 //!
-//! Whoever has not proved who it is gives way to newcomers: a client with credentials shows them within milliseconds, so that nobody can keep
+//! A client that has not proved who it is gives way to newcomers: a client with credentials shows them within milliseconds, so that nobody can keep
 //! others out by opening connections that say nothing. Where most of them come from, the oldest goes first.
 
 use std::cmp::Reverse;
@@ -106,7 +106,7 @@ impl<T> Crowd<T> {
     }
 }
 
-/// Whoever has one IPv6 address has as many as it likes in the same network of 64 bits.
+/// A client that has one IPv6 address has as many as it likes in the same network of 64 bits.
 fn origin(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),

@@ -104,8 +104,8 @@ fn payload(body: Slot, place: Arc<Place>) -> Payload<BoxedPayloadStream> {
         });
     let until = Deadline::after(UNPROVEN);
     let bounded = futures::stream::unfold((Box::pin(stream), place, 0), move |(mut stream, place, bytes)| async move {
-        let patience = if place.is_proven() { SILENCE } else { until.left() };
-        let piece = match tokio::time::timeout(patience, stream.next()).await {
+        let timeout = if place.is_proven() { SILENCE } else { until.left() };
+        let piece = match tokio::time::timeout(timeout, stream.next()).await {
             Ok(piece) => piece?,
             Err(_elapsed) => Err(PayloadError::Incomplete(Some(std::io::ErrorKind::TimedOut.into()))),
         };

@@ -49,7 +49,7 @@ use crate::{clock, routes, watch};
 const HANDSHAKE: Duration = Duration::from_secs(10);
 /// How long a client may still send after an answer that did not wait for all of it: closing at once could cost it the answer.
 const LINGER: Duration = Duration::from_secs(2);
-/// How often somebody looks for answers that nobody reads, at least.
+/// How often the server looks for answers that nobody reads, at least.
 const LOOK: Duration = Duration::from_secs(5);
 /// The largest head of a request; 431 beyond. The library reads URIs of 64 KiB, and answers 414 to longer ones.
 const HEAD_BYTES_MAX: usize = 128 * 1024;
@@ -64,7 +64,7 @@ const STREAMS_OF_KNOWN_MAX: u32 = 4000;
 /// What a client may send ahead of who reads it.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
 const CONNECTION_WINDOW_BYTES: u32 = 2 << 20;
-/// How often a silent HTTP/2 client is asked whether it is there, and how long it may take to answer. Whoever has lost its connection is noticed
+/// How often a silent HTTP/2 client is asked whether it is there, and how long it may take to answer. A client that has lost its connection is noticed
 /// by TCP.
 const PING: Duration = Duration::from_secs(60);
 /// A suspended `kubectl get -w` goes on after a break.
@@ -102,11 +102,11 @@ impl Worker {
 
 /// Ends answers that nobody reads, until the server stops.
 pub(crate) async fn look_after_answers(api: Arc<ApiServer>) {
-    let patience = api.settings.watcher_patience;
-    let mut ticks = tokio::time::interval(LOOK.min(patience / 4));
+    let timeout = api.settings.watcher_patience;
+    let mut ticks = tokio::time::interval(LOOK.min(timeout / 4));
     while api.stopping.run_until_cancelled(ticks.tick()).await.is_some() {
         let others_wait = api.store.lets_slow_watchers_wait();
-        api.unread.look(if others_wait { patience.min(watch::TIMEOUT_WHEN_OTHERS_WAIT) } else { patience });
+        api.unread.look(if others_wait { timeout.min(watch::TIMEOUT_WHEN_OTHERS_WAIT) } else { timeout });
     }
 }
 

@@ -34,7 +34,7 @@ pub(crate) struct Unread {
     since: Instant,
     next: AtomicU64,
     open: Mutex<HashMap<u64, Weak<Pace>>>,
-    /// When somebody last looked because there was too much, and whether that helped.
+    /// When the server last looked because there was too much, and whether that helped.
     looked_ms: AtomicU64,
     helped: AtomicBool,
 }
@@ -72,11 +72,11 @@ impl Unread {
         self.helped.load(Ordering::Relaxed)
     }
 
-    /// Ends answers that nobody reads: of watchers that take nothing for longer than `patience`, and others if there is too much. Returns
+    /// Ends answers that nobody reads: of watchers that take nothing for longer than `timeout`, and others if there is too much. Returns
     /// whether there is room then.
-    pub(crate) fn look(&self, patience: Duration) -> bool {
+    pub(crate) fn look(&self, timeout: Duration) -> bool {
         let open: Vec<Arc<Pace>> = self.open.lock().values().filter_map(Weak::upgrade).collect();
-        let (ending, excess) = to_end(open.iter().filter_map(|pace| pace.waiting()).collect(), self.bytes(), patience);
+        let (ending, excess) = to_end(open.iter().filter_map(|pace| pace.waiting()).collect(), self.bytes(), timeout);
         if !ending.is_empty() {
             tracing::debug!(answers = ending.len(), unread_bytes = self.bytes(), "Ended answers that nobody reads");
             let ending: HashSet<u64> = ending.into_iter().collect();
@@ -269,9 +269,9 @@ struct Waiting {
     holds: [Option<Holding>; 2],
 }
 
-/// Which answers end: those of watchers that take nothing for longer than `patience`, and while too much is unread, those that wait longest.
+/// Which answers end: those of watchers that take nothing for longer than `timeout`, and while too much is unread, those that wait longest.
 /// Also by how much it is still too much then. `own_bytes` is what all answers hold alone, those that do not wait, too.
-fn to_end(mut answers: Vec<Waiting>, own_bytes: usize, patience: Duration) -> (Vec<u64>, usize) {
+fn to_end(mut answers: Vec<Waiting>, own_bytes: usize, timeout: Duration) -> (Vec<u64>, usize) {
     let mut holders: HashMap<What, (usize, usize)> = HashMap::new();
     for holding in answers.iter().flat_map(|answer| answer.holds).flatten() {
         let (bytes, count) = holders.entry(holding.what).or_default();
@@ -283,7 +283,7 @@ fn to_end(mut answers: Vec<Waiting>, own_bytes: usize, patience: Duration) -> (V
     answers.sort_unstable_by_key(|answer| (std::cmp::Reverse(answer.time), answer.number));
     let mut ending = Vec::new();
     for answer in answers {
-        if !(answer.keeps_up && answer.time >= patience) && (excess == 0 || answer.time < TIMEOUT_WHEN_FULL) {
+        if !(answer.keeps_up && answer.time >= timeout) && (excess == 0 || answer.time < TIMEOUT_WHEN_FULL) {
             continue;
         }
         ending.push(answer.number);

@@ -49,7 +49,7 @@ impl Expect {
     }
 }
 
-/// The most bytes of an object as it is stored. etcd takes 1.5 MiB of protobuf, and JSON is longer; whoever reads such an object can still send it
+/// The most bytes of an object as it is stored. etcd takes 1.5 MiB of protobuf, and JSON is longer; a client that reads such an object can still send it
 /// back as a whole.
 pub const STORED_BYTES_MAX: usize = BODY_BYTES_MAX;
 

@@ -69,7 +69,7 @@ fn beginning(value: &Value) -> String {
         fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
             let taken = bytes.len().min(SHOWN_BYTES_MAX - self.0.len());
             self.0.extend_from_slice(&bytes[..taken]);
-            // none taken is an error to whoever writes
+            // none taken is an error to the writer
             Ok(taken)
         }
 

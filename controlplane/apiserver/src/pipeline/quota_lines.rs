@@ -22,3 +22,19 @@ impl Lines {
         line.lock_owned().await
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_namespace_is_served_one_after_the_other() {
+        let lines = Lines::default();
+        let first = lines.turn("a").await;
+        let _other = lines.turn("b").await;
+        assert!(tokio::time::timeout(std::time::Duration::from_millis(20), lines.turn("a")).await.is_err());
+        drop(first);
+        let _second = lines.turn("a").await;
+        assert_eq!(lines.0.lock().len(), 2);
+    }
+}

@@ -168,8 +168,8 @@ pub(crate) async fn log(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
 /// A watch over WebSocket.
 pub(crate) async fn changes(admitted: &Admitted<'_>, kind: &std::sync::Arc<Kind>) -> Result<Answer, ApiError> {
     let (_json, lines) = watch::start(admitted, kind, false).await?;
-    let patience = admitted.server.settings.watcher_patience;
-    accept(admitted.call, &["", "binary.k8s.io", "base64.binary.k8s.io"], move |_, socket| events(socket, lines, patience).boxed())
+    let timeout = admitted.server.settings.watcher_patience;
+    accept(admitted.call, &["", "binary.k8s.io", "base64.binary.k8s.io"], move |_, socket| events(socket, lines, timeout).boxed())
 }
 
 /// Answers the handshake, with the first of `offered` that the client names; `speak` gets it, and the socket.
@@ -231,13 +231,13 @@ async fn frames(protocol: &'static str, mut socket: Socket, mut stream: agent::B
 }
 
 /// Watch events as WebSocket messages, one each.
-async fn events(mut socket: Socket, mut pieces: futures::stream::BoxStream<'static, Bytes>, patience: Duration) {
+async fn events(mut socket: Socket, mut pieces: futures::stream::BoxStream<'static, Bytes>, timeout: Duration) {
     loop {
         tokio::select! {
             piece = pieces.next() => match piece {
                 Some(piece) => {
                     for line in piece.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
-                        if !matches!(tokio::time::timeout(patience, say(&mut socket, line)).await, Ok(Ok(()))) {
+                        if !matches!(tokio::time::timeout(timeout, say(&mut socket, line)).await, Ok(Ok(()))) {
                             return;
                         }
                     }

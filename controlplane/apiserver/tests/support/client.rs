@@ -51,7 +51,7 @@ impl Client {
         }
     }
 
-    /// The same server, seen by somebody with this client certificate.
+    /// The same server, seen by a client with this client certificate.
     #[must_use]
     pub(crate) fn with_certificate(&self, server: &Standalone, certificate: CertificateDer<'static>, key: Vec<u8>) -> Self {
         let mut roots = rustls::RootCertStore::empty();

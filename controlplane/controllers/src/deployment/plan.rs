@@ -192,7 +192,7 @@ fn create_new(
     let deployment = &rollout.deployment;
     let name = revision::set_name(deployment);
     if rollout.taken_names.contains(&name) {
-        // somebody else's: another hash, another name
+        // another owner's: another hash, another name
         facts.collided = true;
         return;
     }

@@ -226,7 +226,7 @@ fn orphaned_replica_sets_are_adopted_again() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
 
-    /// Whoever acts next, at no moment are there more pods than allowed, and availability given up is at most what was allowed.
+    /// Whichever controller acts next, at no moment are there more pods than allowed, and availability given up is at most what was allowed.
     #[test]
     fn a_rolling_update_keeps_its_bounds(
         replicas in 1..7_i64, surge in 0..4_i64, unavailable in 0..4_i64, order in proptest::collection::vec(0..3_u8, 400), pick in 0..5_usize,

@@ -58,7 +58,7 @@ pub fn plan(owned: &Owned) -> Plan {
         return plan;
     }
     if solid > 0 {
-        // somebody else still holds it: only the lost references go
+        // another owner still holds it: only the lost references go
         let lost: Vec<&str> = with(OwnerState::Absent).chain(with(OwnerState::Waiting)).map(|owner| owner.uid.0.as_str()).collect();
         plan.actions.push(disown(object, &lost));
         return plan;

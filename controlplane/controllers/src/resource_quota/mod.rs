@@ -86,7 +86,7 @@ impl Controller for ResourceQuotas {
     }
 }
 
-/// Whether a change can lower what is used, or was made by somebody who does not count (a change of a kind's own part).
+/// Whether a change can lower what is used, or was made by a client that does not count (a change of a kind's own part).
 fn gives_back(change: &Change) -> bool {
     let (Some(old), Some(new)) = (&change.old, &change.new) else { return true };
     let spec_changed = || old.value()["spec"] != new.value()["spec"];

@@ -166,7 +166,7 @@ fn errors_are_those_of_system_calls() {
     assert_eq!(disk.move_to(ROOT, name("nothing"), ROOT, name("e")), Err(Errno::ENOENT));
 }
 
-/// What somebody does with a disk.
+/// What a program does with a disk.
 #[derive(Clone, Debug)]
 enum Step {
     Append { file: u8, bytes: Vec<u8> },

@@ -1,4 +1,4 @@
-//! A committed entry is never replaced: whoever applies an index applies the same entry, with the same result. What a power cut of a majority
+//! A committed entry is never replaced: a member that applies an index applies the same entry, with the same result. What a power cut of a majority
 //! may take is another rule's matter.
 
 use super::{Invariant, history::Entry, history::History};

@@ -14,7 +14,7 @@ use crate::event::{Answer, Event, Question};
 #[derive(Default)]
 pub(super) struct RefusedWrites {
     asked: BTreeMap<u64, TxnId>,
-    /// Somebody may still be proposing it, or has done so without learning the outcome.
+    /// A client may still be proposing it, or has done so without learning the outcome.
     open: BTreeMap<TxnId, u64>,
     denied: BTreeSet<TxnId>,
 }

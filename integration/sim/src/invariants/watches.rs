@@ -1,4 +1,4 @@
-//! A watch brings every change below its prefix, in order, once, and never claims to have come further than it has. Whoever has seen what was
+//! A watch brings every change below its prefix, in order, once, and never claims to have come further than it has. A client that has seen what was
 //! lost does not go on as if nothing had happened.
 
 use std::collections::BTreeMap;

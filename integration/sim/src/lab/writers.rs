@@ -93,14 +93,14 @@ impl Writers {
         let changes = vec![(Bytes::from(key.clone()), Some(Bytes::from(value)))];
         let question = Question::Write(crate::event::Write { id, changes, condition: Condition::None, volatile: false });
         self.questions += 1;
-        let patience = Duration::from_millis(self.load.patience.ms);
-        let waiting = clients::ask(world, writer.member, self.questions, question, patience);
+        let timeout = Duration::from_millis(self.load.patience.ms);
+        let waiting = clients::ask(world, writer.member, self.questions, question, timeout);
         writer.written += 1;
         writer.next_ms = (writer.next_ms + 1000 / u64::from(self.load.rate.max(1))).max(now_ms);
         writer.asked = Some(Asked { at_ms: now_ms, key, waiting });
     }
 
-    /// Whether somebody waits for an answer.
+    /// Whether a client waits for an answer.
     pub(super) fn any_waiting(&self) -> bool {
         self.writers.iter().any(|writer| writer.asked.is_some())
     }

@@ -20,7 +20,7 @@ pub(crate) const PAYLOAD_MAX: u16 = 1232;
 pub enum Decision {
     /// The answer is complete.
     Reply(Message),
-    /// The name belongs to somebody else.
+    /// The name belongs to another server.
     Forward,
     /// The answer so far is an alias; the records of its target, if they can be had, belong to it.
     Follow { reply: Message, target: Name, kind: RecordType },

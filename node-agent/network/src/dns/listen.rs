@@ -37,7 +37,7 @@ pub(crate) struct Asked {
     pub(crate) room: Option<OwnedSemaphorePermit>,
 }
 
-/// Whoever knows the answers.
+/// The source of answers.
 pub(crate) trait Answers: Send + Sync + 'static {
     /// The answer's bytes, or nothing if the question was none.
     fn answer(&self, asked: Asked) -> impl Future<Output = Option<Vec<u8>>> + Send;

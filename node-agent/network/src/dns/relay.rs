@@ -28,7 +28,7 @@ pub const CONTAINER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 
 /// Answers DNS questions inside another network namespace with what this machine's own resolvers say. Dropping it ends it.
 ///
-/// Answers pass as they came. Nothing is kept: whoever asks often has a memory of his own.
+/// Answers pass as they came. Nothing is kept: a client that asks often has a cache of its own.
 #[derive(Debug)]
 pub struct Relay {
     _listeners: Listeners<Machine>,

@@ -158,7 +158,7 @@ impl Shared {
                 let mut question = Message::query();
                 question.metadata.recursion_desired = true;
                 question.add_query(Query::query(target, kind));
-                // An alias may name another Service, but a chain of aliases is followed by whoever is asked next.
+                // An alias may name another Service, but a chain of aliases is followed by the server that is asked next.
                 let found = match answer::decide(&self.zone(), &question, self.ttl_seconds) {
                     Decision::Reply(inner) | Decision::Follow { reply: inner, .. } => Ok(inner),
                     Decision::Forward => self.forwarder.ask(&question, client, room).await,

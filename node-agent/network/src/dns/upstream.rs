@@ -135,7 +135,7 @@ async fn ask_by_udp(server: SocketAddr, query: &[u8]) -> io::Result<Vec<u8>> {
     let mut buffer = vec![0; 65_535];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        // Somebody else's answer, or nonsense: the right one may still come.
+        // The answer to another question, or nonsense: the right one may still come.
         if is_answer(query, &buffer[..length]) {
             buffer.truncate(length);
             return Ok(buffer);

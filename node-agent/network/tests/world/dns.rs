@@ -20,7 +20,7 @@ pub(crate) fn query(name: &str, kind: RecordType) -> Message {
     query
 }
 
-/// What the server at `server`, port 53, says to somebody in `from`.
+/// What the server at `server`, port 53, says to a client in `from`.
 pub(crate) fn ask(from: &Space, server: Ipv4Addr, query: &Message, by_tcp: bool) -> Message {
     let bytes = query.to_vec().unwrap();
     if by_tcp {

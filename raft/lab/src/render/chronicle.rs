@@ -49,11 +49,11 @@ pub(super) fn lines(chapter: &Chapter) -> Vec<Line> {
             },
         );
     }
-    for reign in story.reigns.iter().filter(|reign| !reign.from_before) {
-        add(reign.from_ms, false, format!("{} leads in term {}", name(reign.member), reign.term));
+    for leadership in story.reigns.iter().filter(|leadership| !leadership.from_before) {
+        add(leadership.from_ms, false, format!("{} leads in term {}", name(leadership.member), leadership.term));
     }
-    for reign in story.reigns.iter().filter(|reign| reign.to_ms < run.ended_ms) {
-        add(reign.to_ms, false, format!("{} leads no more in term {}", name(reign.member), reign.term));
+    for leadership in story.reigns.iter().filter(|leadership| leadership.to_ms < run.ended_ms) {
+        add(leadership.to_ms, false, format!("{} leads no more in term {}", name(leadership.member), leadership.term));
     }
     for repair in &story.repairs {
         let (member, from, to) = (name(repair.member), repair.from, repair.to);

@@ -112,13 +112,13 @@ fn write_typical(report: &Report, index: usize, chapter: &Chapter, out: &mut Str
 
 /// From a little before what made the first new leader stand to a little after it led.
 fn close_up(chapter: &Chapter) -> Option<(u64, u64)> {
-    let reign = chapter.story.reigns.iter().find(|reign| !reign.from_before)?;
-    let stood = chapter.story.candidacies.iter().map(|candidacy| candidacy.at_ms).find(|at_ms| *at_ms <= reign.from_ms);
-    let stood_ms = stood.unwrap_or(reign.from_ms);
+    let leadership = chapter.story.reigns.iter().find(|leadership| !leadership.from_before)?;
+    let stood = chapter.story.candidacies.iter().map(|candidacy| candidacy.at_ms).find(|at_ms| *at_ms <= leadership.from_ms);
+    let stood_ms = stood.unwrap_or(leadership.from_ms);
     let causes = chapter.run.marks.iter().filter(|mark| mark.verb != Verb::Mark && mark.at_ms <= stood_ms);
     let cause_ms = causes.map(|mark| mark.at_ms).max().unwrap_or(stood_ms);
     let ended_ms = chapter.run.ended_ms;
-    let (from_ms, to_ms) = (cause_ms.saturating_sub(CLOSE_UP_MS.0), (reign.from_ms + CLOSE_UP_MS.1).min(ended_ms));
+    let (from_ms, to_ms) = (cause_ms.saturating_sub(CLOSE_UP_MS.0), (leadership.from_ms + CLOSE_UP_MS.1).min(ended_ms));
     ((to_ms - from_ms) * CLOSE_UP_SHARE < ended_ms).then_some((from_ms, to_ms))
 }
 

@@ -6,7 +6,7 @@ use super::*;
 use crate::experiment::Verb;
 use crate::recording::{Mark, Outcome, Sight, Standing, Write};
 use crate::render;
-use crate::story::{Candidacy, Reign};
+use crate::story::{Candidacy, Leadership};
 
 const CRASH: &str = "
 title: A leader dies <&>
@@ -82,8 +82,8 @@ fn a_run_is_understood() {
     assert_eq!(
         story.reigns,
         [
-            Reign { member: 1, term: 3, from_ms: 0, to_ms: 500, from_before: true },
-            Reign { member: 2, term: 4, from_ms: 906, to_ms: 2000, from_before: false },
+            Leadership { member: 1, term: 3, from_ms: 0, to_ms: 500, from_before: true },
+            Leadership { member: 2, term: 4, from_ms: 906, to_ms: 2000, from_before: false },
         ]
     );
     assert_eq!((story.votes.len(), story.repairs[0].entries()), (1, 2));
@@ -97,8 +97,9 @@ fn a_leader_that_adopts_a_higher_term_does_not_lead_in_it() {
     let vote = Event::Vote { candidate: 2, granted: false };
     handed.sights.insert(3, Sight { at_ms: 901, member: 1, term: 4, event: vote });
     handed.sights.insert(4, Sight { at_ms: 902, member: 1, term: 4, event: role("follower") });
-    let reigns: Vec<_> = crate::story::tell(&handed).reigns.iter().map(|reign| (reign.member, reign.term, reign.to_ms)).collect();
-    assert_eq!(reigns, [(1, 3, 901), (2, 4, 2000)]);
+    let leaderships: Vec<_> =
+        crate::story::tell(&handed).reigns.iter().map(|leadership| (leadership.member, leadership.term, leadership.to_ms)).collect();
+    assert_eq!(leaderships, [(1, 3, 901), (2, 4, 2000)]);
 }
 
 #[test]

@@ -231,7 +231,7 @@ impl StateDb {
         })
     }
 
-    /// As [`StateDb::settle`], with patience.
+    /// As [`StateDb::settle`], but it may wait.
     #[expect(clippy::disallowed_methods, reason = "RocksDB does not say when a flush ends")]
     fn settle_to_read(&self) -> io::Result<()> {
         let deadline = crate::runtime::clock::deadline(READ_TIMEOUT);

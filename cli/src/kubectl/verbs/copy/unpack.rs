@@ -1,4 +1,4 @@
-//! The archive that a container's `tar` writes, unpacked here. Whoever runs the container may have written it, so it is trusted with nothing:
+//! The archive that a container's `tar` writes, unpacked here. The container's owner may have written it, so it is trusted with nothing:
 //! it makes directories and plain files in the target, gives those that are there new contents, and removes nothing.
 //!
 //! `Spec:` kubectl's `cp` leaves out links and what climbs out of the target, with a warning, and gives files the modes of new ones. Links that are
@@ -61,7 +61,7 @@ pub fn unpack(archive: impl Read, source: &Source, target: &Path, warn: &mut dyn
         return Err(Incomplete.into());
     }
     meter.header_left.set(None);
-    // whoever writes it is not cut off before it has said how it ended
+    // the writer is not cut off before it has said how it ended
     io::copy(&mut archive.into_inner().take(PADDING_BYTES_MAX), &mut io::sink())?;
     Ok(())
 }

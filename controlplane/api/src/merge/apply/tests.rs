@@ -130,7 +130,7 @@ fn kubectl_takes_over_what_it_applied_by_itself() {
         taken["metadata"]["annotations"][LAST_APPLIED],
         "{\"apiVersion\":\"v1\",\"data\":{\"k\":\"5\"},\"kind\":\"ConfigMap\",\"metadata\":{\"name\":\"a\"}}\n"
     );
-    // somebody else changed it since
+    // another manager changed it since
     let mut changed = live.clone();
     changed["data"]["k"] = "3".into();
     managed_fields::track_update(&kind, Some(&live), &mut changed, &by("other"));
