@@ -38,6 +38,16 @@ fn every_file_says_what_it_is() {
     assert!(silent.is_empty(), "files that do not open with //!: {silent:#?}");
 }
 
+/// A module with parts is a folder with `mod.rs`. Tests are in the file, or in `NAME/tests.rs` beside it.
+#[test]
+fn modules_and_their_tests_are_placed_in_one_way() {
+    let sources = sources();
+    let is_part_of = |part: &PathBuf, file: &Path| part.parent() == Some(&file.with_extension("")) && !part.ends_with("tests.rs");
+    let misplaced = |file: &&PathBuf| file.to_string_lossy().ends_with("_tests.rs") || sources.iter().any(|part| is_part_of(part, file));
+    let misplaced: Vec<_> = sources.iter().filter(misplaced).collect();
+    assert!(misplaced.is_empty(), "these belong into their folder, as mod.rs or tests.rs: {misplaced:#?}");
+}
+
 /// Files that hold decisions: their names are given in the house style.
 fn is_decision(path: &Path) -> bool {
     let path = path.to_string_lossy();

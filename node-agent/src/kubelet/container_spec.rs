@@ -309,5 +309,4 @@ pub fn sandbox(pod: &Pod, id: String, log_dir: PathBuf, cluster_domain: &str, pi
 }
 
 #[cfg(test)]
-#[path = "container_spec_tests.rs"]
 mod tests;

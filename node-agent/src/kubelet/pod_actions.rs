@@ -403,5 +403,4 @@ pub fn find_container(spec: &PodSpec, name: &str) -> Option<Container> {
 }
 
 #[cfg(test)]
-#[path = "pod_actions_tests.rs"]
 mod tests;

@@ -498,5 +498,4 @@ fn list(names: &[&str]) -> String {
 }
 
 #[cfg(test)]
-#[path = "pod_status_tests.rs"]
 mod tests;

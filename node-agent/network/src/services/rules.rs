@@ -243,5 +243,4 @@ fn refusal(everywhere: &[Backend], usable: &[Backend]) -> Option<Refusal> {
 }
 
 #[cfg(test)]
-#[path = "rules_tests.rs"]
 mod tests;

@@ -4,13 +4,11 @@
 //! record again: `TRIERARCH_RECORD=KUBECONFIG cargo test -p trierarch-apiserver --test recorded` against an API server without
 //! controllers. `TRIERARCH_SEQUENCE=NAME` limits a run to one file.
 
+#[path = "../support/mod.rs"]
 mod support;
 
-#[path = "recorded/compare.rs"]
 mod compare;
-#[path = "recorded/normal.rs"]
 mod normal;
-#[path = "recorded/sequence.rs"]
 mod sequence;
 
 use std::path::{Path, PathBuf};

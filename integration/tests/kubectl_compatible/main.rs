@@ -6,7 +6,6 @@
 
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a test runner talks to people")]
 
-#[path = "kubectl_compatible/copies.rs"]
 mod copies;
 
 use std::io::Write as _;
