@@ -1,4 +1,6 @@
 //! The handle: propose, read, watch, and the state of the group. All methods may be called from any thread and any tokio runtime.
+//!
+//! An `async fn` is compiled again in each crate that awaits it, with all that it calls. What leads deep into openraft returns a boxed future.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -6,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures::future::BoxFuture;
 use openraft::errors::{Fatal, InitializeError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 
@@ -73,27 +76,29 @@ impl Store {
     ///
     /// # Errors
     /// [`OpenError`] with path and reason (damaged log, another process holds the lock, port taken).
-    pub async fn open(config: StoreConfig) -> Result<Self, OpenError> {
-        let path = config.data_dir.clone();
-        let failed = |error: &dyn std::fmt::Display| OpenError { path: path.clone(), reason: error.to_string() };
-        let runtime = match config.environment.simulation() {
-            None => Some(OwnRuntime::start(config.node_id).map_err(|error| failed(&error))?),
-            Some(_) => None,
-        };
-        let handle = runtime.as_ref().map_or_else(tokio::runtime::Handle::current, |runtime| runtime.handle().clone());
-        let opened = handle.spawn(open::open(config)).await.map_err(|error| failed(&error)).flatten()?;
-        let (reads, requests) = mpsc::channel(READS_WAITING_MAX);
-        handle.spawn(read_index::serve_reads(Arc::clone(&opened.core), requests));
-        let inner = Inner {
-            core: opened.core,
-            peer_address: opened.peer_address,
-            reads,
-            was_current: AtomicBool::new(false),
-            handle,
-            runtime: parking_lot::Mutex::new(runtime),
-            databases_closed: parking_lot::Mutex::new(opened.databases_closed),
-        };
-        Ok(Self { inner: Arc::new(inner) })
+    pub fn open(config: StoreConfig) -> BoxFuture<'static, Result<Self, OpenError>> {
+        Box::pin(async move {
+            let path = config.data_dir.clone();
+            let failed = |error: &dyn std::fmt::Display| OpenError { path: path.clone(), reason: error.to_string() };
+            let runtime = match config.environment.simulation() {
+                None => Some(OwnRuntime::start(config.node_id).map_err(|error| failed(&error))?),
+                Some(_) => None,
+            };
+            let handle = runtime.as_ref().map_or_else(tokio::runtime::Handle::current, |runtime| runtime.handle().clone());
+            let opened = handle.spawn(open::open(config)).await.map_err(|error| failed(&error)).flatten()?;
+            let (reads, requests) = mpsc::channel(READS_WAITING_MAX);
+            handle.spawn(read_index::serve_reads(Arc::clone(&opened.core), requests));
+            let inner = Inner {
+                core: opened.core,
+                peer_address: opened.peer_address,
+                reads,
+                was_current: AtomicBool::new(false),
+                handle,
+                runtime: parking_lot::Mutex::new(runtime),
+                databases_closed: parking_lot::Mutex::new(opened.databases_closed),
+            };
+            Ok(Self { inner: Arc::new(inner) })
+        })
     }
 
     /// The address on which peers are accepted.
@@ -298,10 +303,12 @@ impl Store {
     ///
     /// # Errors
     /// [`StoreError::Unavailable`] when there is nobody to hand over to or it did not take over, [`StoreError::Closed`].
-    pub async fn transfer_leadership(&self, to: Option<NodeId>) -> Result<(), StoreError> {
-        let core = Arc::clone(&self.inner.core);
-        let deadline = clock::deadline(TIMEOUT);
-        self.run(async move { core.hand_over(to, deadline).await }).await
+    pub fn transfer_leadership(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            let core = Arc::clone(&self.inner.core);
+            let deadline = clock::deadline(TIMEOUT);
+            self.run(async move { core.hand_over(to, deadline).await }).await
+        })
     }
 
     /// As the leader, hands leadership to the most advanced of the others and follows it.
@@ -379,9 +386,11 @@ impl Store {
     ///
     /// # Errors
     /// [`ExperimentError::Invalid`] with every problem; [`StoreError::ReadOnly`] when raft has stopped, [`StoreError::Closed`].
-    pub async fn change_timers(&self, change: TimersChange, by: &str) -> Result<TimersInForce, ExperimentError> {
-        let (core, by) = (Arc::clone(&self.inner.core), by.to_owned());
-        self.run(async move { Ok(core.change_timers(change, &by).await) }).await?
+    pub fn change_timers<'a>(&'a self, change: TimersChange, by: &'a str) -> BoxFuture<'a, Result<TimersInForce, ExperimentError>> {
+        Box::pin(async move {
+            let (core, by) = (Arc::clone(&self.inner.core), by.to_owned());
+            self.run(async move { Ok(core.change_timers(change, &by).await) }).await?
+        })
     }
 
     /// A consistent copy of the state, while members go on. It holds everything that was acknowledged before, as far as there is a quorum to
@@ -466,10 +475,12 @@ impl Store {
         drop(self.inner.runtime.lock().take());
     }
 
-    async fn change_members(&self, request: Request, deadline: Duration) -> Result<(), StoreError> {
-        let core = Arc::clone(&self.inner.core);
-        let deadline = clock::deadline(deadline);
-        self.run(async move { core.change_members(request, deadline).await }).await
+    fn change_members(&self, request: Request, deadline: Duration) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            let core = Arc::clone(&self.inner.core);
+            let deadline = clock::deadline(deadline);
+            self.run(async move { core.change_members(request, deadline).await }).await
+        })
     }
 
     /// Runs on the store's own runtime: timers and connections belong there, whatever the caller runs on.

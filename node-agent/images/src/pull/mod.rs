@@ -5,6 +5,7 @@ mod content;
 use std::collections::HashSet;
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use futures::{TryStreamExt, stream};
 use oci_spec::image::{ImageIndex, ImageManifest};
 
@@ -77,25 +78,32 @@ const ATTEMPTS_MAX: u32 = 5;
 ///
 /// # Errors
 /// See the variants. Whether to try again is the caller's choice; a connection that broke has been retried already.
-pub async fn pull(store: &Store, reference: &Reference, options: &RegistryOptions, progress: Progress) -> Result<Image, PullError> {
-    let lease = Arc::new(blocking(store, reference, |store| store.lease()).await?);
-    let unfinished = Unfinished::default();
-    let outcome = Pull { store, reference, progress, lease: Arc::clone(&lease), unfinished: unfinished.clone() }.whole(options).await;
-    if let Err(error) = &outcome {
-        let written = lease.written();
-        drop(lease);
-        // What cannot be used gives its room back. Of what only broke off, the next attempt needs the rest: it goes on where this one has stopped,
-        // within blobs that have arrived in part, too.
-        let for_good = matches!(error, PullError::Store { .. });
-        let cleared = blocking(store, reference, move |store| match for_good {
-            true => unfinished.give_up().and(store.take_back(&written, clock::now())),
-            false => written.iter().try_for_each(|digest| mark_fresh(store, digest)),
-        });
-        if let Err(error) = cleared.await {
-            tracing::warn!(image = %reference, error = chain(&error), "Could not put in order what a pull has left");
+pub fn pull<'a>(
+    store: &'a Store,
+    reference: &'a Reference,
+    options: &'a RegistryOptions,
+    progress: Progress,
+) -> BoxFuture<'a, Result<Image, PullError>> {
+    Box::pin(async move {
+        let lease = Arc::new(blocking(store, reference, |store| store.lease()).await?);
+        let unfinished = Unfinished::default();
+        let outcome = Pull { store, reference, progress, lease: Arc::clone(&lease), unfinished: unfinished.clone() }.whole(options).await;
+        if let Err(error) = &outcome {
+            let written = lease.written();
+            drop(lease);
+            // What cannot be used gives its room back. Of what only broke off, the next attempt needs the rest: it goes on where this one has stopped,
+            // within blobs that have arrived in part, too.
+            let for_good = matches!(error, PullError::Store { .. });
+            let cleared = blocking(store, reference, move |store| match for_good {
+                true => unfinished.give_up().and(store.take_back(&written, clock::now())),
+                false => written.iter().try_for_each(|digest| mark_fresh(store, digest)),
+            });
+            if let Err(error) = cleared.await {
+                tracing::warn!(image = %reference, error = chain(&error), "Could not put in order what a pull has left");
+            }
         }
-    }
-    outcome
+        outcome
+    })
 }
 
 struct Pull<'a> {
