@@ -181,11 +181,16 @@ impl Joiner {
 /// Repeats while nobody answers or the answer is that nobody leads.
 async fn until_answered<T, F: Future<Output = Result<T, Error>>>(mut attempt: impl FnMut() -> F) -> Result<T, Error> {
     let mut pause = Duration::from_millis(50);
+    let mut failures = 0_u64;
     loop {
-        match attempt().await {
-            Err(Error::Transport { .. }) => {}
-            Err(Error::Api(refused)) if refused.reason.code() >= 500 || refused.reason.code() == 404 => {}
+        let error = match attempt().await {
+            Err(error @ Error::Transport { .. }) => error,
+            Err(error) if error.reason().is_some_and(|reason| reason.code() >= 500 || reason.code() == 404) => error,
             answered => return answered,
+        };
+        failures += 1;
+        if failures.is_multiple_of(10) {
+            tracing::warn!(%error, "Still waiting for a master");
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(Duration::from_secs(1));

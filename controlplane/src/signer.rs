@@ -21,6 +21,8 @@ const LEASES: GroupResource = GroupResource::new("coordination.k8s.io", "leases"
 const LATER_MIN: SignedDuration = SignedDuration::from_millis(500);
 /// At least so often.
 const LATER_MAX: SignedDuration = SignedDuration::from_secs(60);
+/// The Lease of an agent that has ended runs out sooner: one that is still held so long after a request for its name is another machine's.
+const NAME_TAKEN_AFTER: SignedDuration = SignedDuration::from_secs(8);
 /// Requests that are done are removed after this time (`Spec:` Kubernetes "Certificate signing request", automatic removal).
 const KEPT: SignedDuration = SignedDuration::from_hours(1);
 /// Requests that nobody decides are removed after this time.
@@ -117,6 +119,10 @@ fn plan(object: &Object, view: &dyn Snapshot, authority: &Authority, masters: &d
     match csr::approve(&request, content, &facts(view, node.as_deref(), now), &reserved()) {
         Decision::Approve(message) => decided(object, &condition_of("Approved", "AutoApproved", message, now)),
         Decision::Deny(why) => decided(object, &condition_of("Denied", "NotTheNodesOwn", &why, now)),
+        Decision::Later if request.signer == csr::CLIENT_SIGNER && age(object, now) > NAME_TAKEN_AFTER => {
+            let why = format!("the name {} is taken by a node that is at work: give another --name", node.unwrap_or_default());
+            decided(object, &condition_of("Denied", "NameTaken", &why, now))
+        }
         Decision::Later => {
             let mut plan = forget(object, KEPT_UNDECIDED, now);
             let pause = (age(object, now) / 4).clamp(LATER_MIN, LATER_MAX);

@@ -17,6 +17,7 @@ use rustls::sign::CertifiedKey;
 use rustls_pki_types::PrivateKeyDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
+use trierarch_api::Reason;
 use trierarch_client::{Client, ClientIdentity, Config, Error, JoinToken, fetch_authority, tls};
 
 const COLLECTION: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
@@ -28,6 +29,8 @@ const APPROVAL_TIMEOUT: Duration = Duration::from_secs(20);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait after a watch that did not begin.
 const WATCH_PAUSE: Duration = Duration::from_millis(200);
+/// So often, for about 15 s, masters may not know a token yet. Then it is not theirs.
+const UNAUTHORIZED_MAX: u32 = 18;
 
 /// What a node needs to join.
 #[derive(Clone)]
@@ -63,6 +66,9 @@ pub enum BootstrapError {
     /// An approver denied it.
     #[error("the certificate signing request was denied: {0}")]
     Denied(String),
+    /// The masters do not take the token.
+    #[error("the join token has expired or was withdrawn: trierarch join-token on a master prints another")]
+    TokenRefused,
     /// Nobody approved it in time.
     #[error("the certificate signing request {0} was not approved in time")]
     NotApproved(String),
@@ -194,13 +200,15 @@ async fn report(which: &str, outcome: Result<(), BootstrapError>) {
 
 fn client(join: &Join, authority: &str, identity: Option<Arc<ClientIdentity>>, token: Option<String>) -> Result<Client, BootstrapError> {
     let config = tls::config(authority, identity).map_err(|e| BootstrapError::Unusable(e.to_string()))?;
-    Ok(Client::new(Config {
+    let client = Client::new(Config {
         servers: join.servers.clone(),
         tls: Arc::new(config),
         token: token.map(|token| Arc::new(move || Some(token.clone())) as trierarch_client::TokenSource),
         user_agent: join.user_agent.clone(),
         timeout: Duration::from_secs(10),
-    })?)
+    })?;
+    client.learn_servers(&crate::masters::remembered(&join.pki_dir));
+    Ok(client)
 }
 
 /// The pinned authority, from disk or from a master.
@@ -228,6 +236,7 @@ async fn first_certificate(join: &Join, authority: &str) -> Result<(String, Stri
                 return Ok((certificate, key));
             }
             Err(error @ BootstrapError::NotApproved(_)) => tracing::warn!(%error, "Asking for a certificate again"),
+            Err(BootstrapError::Client(error)) if error.reason() == Some(Reason::Unauthorized) => return Err(BootstrapError::TokenRefused),
             Err(error) => return Err(error),
         }
     }
@@ -239,6 +248,7 @@ where
     F: Future<Output = Result<T, Error>>,
 {
     let mut pause = Duration::from_millis(50);
+    let (mut failures, mut unauthorized) = (0_u64, 0);
     loop {
         let error = match attempt().await {
             Ok(value) => return Ok(value),
@@ -250,10 +260,14 @@ where
             Error::Api(refused) => refused.reason.code() >= 500 || matches!(refused.reason.code(), 401 | 403 | 404 | 429),
             _ => false,
         };
-        if !passing {
+        failures += 1;
+        unauthorized += u32::from(error.reason() == Some(Reason::Unauthorized));
+        if !passing || unauthorized > UNAUTHORIZED_MAX {
             return Err(error);
         }
-        tracing::debug!(%error, "Masters are not ready yet");
+        if failures.is_multiple_of(10) {
+            tracing::warn!(%error, "Still waiting for a master");
+        }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(Duration::from_secs(1));
     }
@@ -385,7 +399,7 @@ fn save(pki_dir: &Path, name: &str, certificate: &str, key: &str) -> Result<(), 
     write(&pki_dir.join(format!("{name}.pem")), certificate)
 }
 
-fn write(path: &Path, text: &str) -> Result<(), BootstrapError> {
+pub(crate) fn write(path: &Path, text: &str) -> Result<(), BootstrapError> {
     use std::io::Write as _;
     use std::os::unix::fs::OpenOptionsExt as _;
     let temporary = path.with_extension("new");

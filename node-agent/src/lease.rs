@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
-use trierarch_api::departure;
+use trierarch_api::{Reason, departure};
 use trierarch_client::{Client, Error};
 
 use crate::clock;
@@ -26,10 +26,7 @@ impl LeaseThread {
     /// # Errors
     /// When the thread or its connection cannot be made.
     pub fn start(config: &AgentConfig, applied: watch::Receiver<Option<u64>>) -> std::io::Result<Self> {
-        let mut own = config.client.config().clone();
-        own.timeout = RENEWAL_TIMEOUT;
-        // connections belong to the runtime that opened them
-        let client = Client::new(own).map_err(std::io::Error::other)?;
+        let client = config.client.with_own_connections(RENEWAL_TIMEOUT).map_err(std::io::Error::other)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
         let lease = Lease { client, name: config.node_name.clone(), heartbeat: config.heartbeat };
@@ -70,7 +67,13 @@ impl Lease {
             let rules = *applied.borrow_and_update();
             match self.renew(known.take(), rules).await {
                 Ok(lease) => known = Some(lease),
-                Err(error) => tracing::warn!(node = self.name, %error, "Could not renew the node's lease"),
+                Err(error) => {
+                    tracing::warn!(node = self.name, %error, "Could not renew the node's lease");
+                    // this master answers, but may be cut off from the others
+                    if error.reason() == Some(Reason::ServiceUnavailable) {
+                        self.client.next_server();
+                    }
+                }
             }
         }
     }

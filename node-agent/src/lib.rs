@@ -14,6 +14,8 @@ mod data_dir;
 pub mod feeders;
 pub mod kubelet;
 pub mod lease;
+mod masters;
+mod name;
 pub mod node_status;
 pub mod run;
 pub mod streaming;

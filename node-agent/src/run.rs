@@ -5,6 +5,7 @@ use std::future::Future;
 use std::sync::Arc;
 
 use actix::Actor;
+use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use nix::mount::{MsFlags, mount};
 use nix::sys::stat::{Mode, umask};
@@ -24,11 +25,14 @@ use crate::kubelet::prober::Task;
 use crate::kubelet::pull_token::PullToken;
 use crate::kubelet::{resource_watch, sweep, volumes};
 use crate::lease::LeaseThread;
-use crate::{data_dir, feeders, node_status};
+use crate::{data_dir, feeders, masters, name, node_status};
 
 /// Why the agent could not run. Errors of single pods never end it.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
+    /// Another machine has become this node meanwhile.
+    #[error("the name {name} is taken by the machine at {address}: run trierarch leave --force here, then join with another --name")]
+    NameTaken { name: String, address: std::net::Ipv4Addr },
     /// A directory of the agent could not be made.
     #[error("cannot prepare {path}")]
     Directory { path: std::path::PathBuf, source: std::io::Error },
@@ -51,77 +55,89 @@ pub enum AgentError {
 /// # Errors
 /// What keeps the agent from starting at all.
 pub async fn run(config: AgentConfig, shutdown: impl Future<Output = ()>) -> Result<(), AgentError> {
-    // Another part of the process may have chosen the provider already; it is the same one.
-    let _ = rustls::crypto::ring::default_provider().install_default();
-    // What pods see of the node's directories has the modes that Kubernetes names, whatever umask the agent was started with.
-    umask(Mode::S_IWGRP | Mode::S_IWOTH);
-    data_dir::prepare(&config.data_dir)?;
-    let memory = config.data_dir.join("memory");
-    if !volumes::is_mount_point(&memory).unwrap_or(false) {
-        mount(Some("tmpfs"), &memory, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("mode=700"))
-            .map_err(|e| AgentError::Directory { path: memory, source: e.into() })?;
-    }
-    let runtime_config = RuntimeConfig {
-        root_dir: config.data_dir.join("runtime"),
-        cgroup_parent: config.cgroup_parent.clone(),
-        sys: trierarch_runtime::sys::linux(),
-    };
-    let runtime = tokio::task::spawn_blocking(move || Runtime::new(runtime_config))
-        .await
-        .map_err(|e| AgentError::Directory { path: config.data_dir.clone(), source: std::io::Error::other(e) })?
-        .map_err(AgentError::Runtime)?;
-    let runtime = Arc::new(runtime);
-    let store = trierarch_images::Store::open(&config.images_dir).map_err(AgentError::Images)?;
-    let known: BTreeSet<String> = runtime.list_containers().into_iter().map(|container| container.id).collect();
-    let (containers, swept, owner) = (config.data_dir.join("containers"), store.clone(), config.node_name.clone());
-    // Before the first pod: a container that is being made is not known yet, either.
-    let swept = tokio::task::spawn_blocking(move || sweep::sweep(&containers, &swept, &owner, &known)).await;
-    if let Err(error) = swept {
-        tracing::warn!(%error, "Could not look for what an earlier agent left");
-    }
-    let events = Recorder::start(config.client.clone(), config.node_name.clone());
-    let http = reqwest::Client::builder()
-        .tls_danger_accept_invalid_certs(true)
-        .no_proxy()
-        .pool_max_idle_per_host(0)
-        .build()
-        .map_err(|e| AgentError::Directory { path: config.data_dir.clone(), source: std::io::Error::other(e) })?;
-    let machine = node_status::read_machine(&config.data_dir);
-    let (network_up, network) = watch::channel(None);
-    let services = Reflector::start(config.client.clone(), "/api/v1/services");
-    let slices = Reflector::start(config.client.clone(), "/apis/discovery.k8s.io/v1/endpointslices");
-    // of the others the masters tell where their pods are, and nothing else
-    let nodes: Reflector<Node> = Reflector::start(config.client.clone(), "/api/v1/nodes");
-    let pull_token = PullToken::new(config.client.clone(), config.node_name.clone(), nodes.clone());
-    let pods: Reflector<Pod> =
-        Reflector::start(config.client.clone(), format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", config.node_name));
-    let context = Arc::new(Context {
-        images: ImageManager::new(store, config.registries.clone(), pull_token, events.clone()),
-        allocatable: node_status::capacity(&config, &machine),
-        config: config.clone(),
-        runtime,
-        events,
-        network,
-        services,
-        slices,
-        nodes,
-        http,
-        watched: Watched::default(),
-        turns: tokio::sync::Semaphore::new(turns()),
-        node_resolver: Arc::new(ResolvFile::new(&config.resolv_conf)),
-    });
-
-    let mut tasks = vec![Task::spawn(crate::streaming::server::serve(
-        Arc::clone(&context),
-        pods.clone(),
-        crate::streaming::server::bind(&config).await?,
-    ))];
-    tasks.push(Task::spawn(node(Arc::clone(&context), network_up)));
-    let system = start_kubelet(Arc::clone(&context), pods);
+    let (system, tasks) = start(config).await?;
     shutdown.await;
     system.stop();
     drop(tasks);
     Ok(())
+}
+
+/// Starts every part. Boxed, or all of them would be compiled once more in the caller's crate.
+fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<Task>), AgentError>> {
+    Box::pin(async move {
+        // Another part of the process may have chosen the provider already; it is the same one.
+        let _ = rustls::crypto::ring::default_provider().install_default();
+        // What pods see of the node's directories has the modes that Kubernetes names, whatever umask the agent was started with.
+        umask(Mode::S_IWGRP | Mode::S_IWOTH);
+        // masters that cannot tell keep no node from starting
+        if let Ok(Some(address)) = name::other_holder(&config.client, &config.node_name, config.node_ip).await {
+            return Err(AgentError::NameTaken { name: config.node_name, address });
+        }
+        data_dir::prepare(&config.data_dir)?;
+        let memory = config.data_dir.join("memory");
+        if !volumes::is_mount_point(&memory).unwrap_or(false) {
+            mount(Some("tmpfs"), &memory, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("mode=700"))
+                .map_err(|e| AgentError::Directory { path: memory, source: e.into() })?;
+        }
+        let runtime_config = RuntimeConfig {
+            root_dir: config.data_dir.join("runtime"),
+            cgroup_parent: config.cgroup_parent.clone(),
+            sys: trierarch_runtime::sys::linux(),
+        };
+        let runtime = tokio::task::spawn_blocking(move || Runtime::new(runtime_config))
+            .await
+            .map_err(|e| AgentError::Directory { path: config.data_dir.clone(), source: std::io::Error::other(e) })?
+            .map_err(AgentError::Runtime)?;
+        let runtime = Arc::new(runtime);
+        let store = trierarch_images::Store::open(&config.images_dir).map_err(AgentError::Images)?;
+        let known: BTreeSet<String> = runtime.list_containers().into_iter().map(|container| container.id).collect();
+        let (containers, swept, owner) = (config.data_dir.join("containers"), store.clone(), config.node_name.clone());
+        // Before the first pod: a container that is being made is not known yet, either.
+        let swept = tokio::task::spawn_blocking(move || sweep::sweep(&containers, &swept, &owner, &known)).await;
+        if let Err(error) = swept {
+            tracing::warn!(%error, "Could not look for what an earlier agent left");
+        }
+        let events = Recorder::start(config.client.clone(), config.node_name.clone());
+        let http = reqwest::Client::builder()
+            .tls_danger_accept_invalid_certs(true)
+            .no_proxy()
+            .pool_max_idle_per_host(0)
+            .build()
+            .map_err(|e| AgentError::Directory { path: config.data_dir.clone(), source: std::io::Error::other(e) })?;
+        let machine = node_status::read_machine(&config.data_dir);
+        let (network_up, network) = watch::channel(None);
+        let services = Reflector::start(config.client.clone(), "/api/v1/services");
+        let slices = Reflector::start(config.client.clone(), "/apis/discovery.k8s.io/v1/endpointslices");
+        // of the others the masters tell where their pods are, and nothing else
+        let nodes: Reflector<Node> = Reflector::start(config.client.clone(), "/api/v1/nodes");
+        let pull_token = PullToken::new(config.client.clone(), config.node_name.clone(), nodes.clone());
+        let pods: Reflector<Pod> =
+            Reflector::start(config.client.clone(), format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{}", config.node_name));
+        let context = Arc::new(Context {
+            images: ImageManager::new(store, config.registries.clone(), pull_token, events.clone()),
+            allocatable: node_status::capacity(&config, &machine),
+            config: config.clone(),
+            runtime,
+            events,
+            network,
+            services,
+            slices,
+            nodes,
+            http,
+            watched: Watched::default(),
+            turns: tokio::sync::Semaphore::new(turns()),
+            node_resolver: Arc::new(ResolvFile::new(&config.resolv_conf)),
+        });
+
+        let mut tasks = vec![Task::spawn(crate::streaming::server::serve(
+            Arc::clone(&context),
+            pods.clone(),
+            crate::streaming::server::bind(&config).await?,
+        ))];
+        tasks.push(Task::spawn(node(Arc::clone(&context), network_up)));
+        tasks.push(Task::spawn(masters::follow(config.client.clone(), context.slices.clone(), config.data_dir.join("pki"))));
+        Ok((start_kubelet(context, pods), tasks))
+    })
 }
 
 /// As many pods are worked on at the same time.

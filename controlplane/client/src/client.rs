@@ -1,14 +1,16 @@
 //! Requests: one HTTP/2 connection per master, the next master when one does not answer.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt};
+use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use trierarch_api::{ApiError, Reason};
+
+use crate::servers::Servers;
 
 /// Where a bearer token comes from; asked before each request, so that it may rotate.
 pub type TokenSource = Arc<dyn Fn() -> Option<String> + Send + Sync>;
@@ -148,7 +150,7 @@ pub struct Response {
 struct Inner {
     config: Config,
     http: reqwest::Client,
-    current: AtomicUsize,
+    servers: Arc<Mutex<Servers>>,
 }
 
 /// A client. Cheap to clone; clones share connections.
@@ -161,9 +163,19 @@ impl Client {
     /// # Errors
     /// [`Error::Config`] without servers or with unusable TLS.
     pub fn new(config: Config) -> Result<Self, Error> {
-        if config.servers.is_empty() {
-            return Err(Error::Config("no server address".to_owned()));
-        }
+        let servers = Servers::new(&config.servers).ok_or_else(|| Error::Config("no server address".to_owned()))?;
+        Self::of(config, Arc::new(Mutex::new(servers)))
+    }
+
+    /// A client for another runtime, as connections belong to the one that opened them. Both share what they know of the servers.
+    ///
+    /// # Errors
+    /// As [`Client::new`].
+    pub fn with_own_connections(&self, timeout: Duration) -> Result<Self, Error> {
+        Self::of(Config { timeout, ..self.0.config.clone() }, Arc::clone(&self.0.servers))
+    }
+
+    fn of(config: Config, servers: Arc<Mutex<Servers>>) -> Result<Self, Error> {
         let mut tls = (*config.tls).clone();
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let http = reqwest::Client::builder()
@@ -178,7 +190,7 @@ impl Client {
             .http2_adaptive_window(true)
             .build()
             .map_err(|e| Error::Config(chain(&e)))?;
-        Ok(Self(Arc::new(Inner { config, http, current: AtomicUsize::new(0) })))
+        Ok(Self(Arc::new(Inner { config, http, servers })))
     }
 
     /// How it was configured.
@@ -186,24 +198,42 @@ impl Client {
         &self.0.config
     }
 
-    /// The server that is asked first at the moment.
+    /// Of the configured servers, the one that is asked first at the moment.
     pub fn server(&self) -> &str {
-        let servers = &self.0.config.servers;
-        &servers[self.0.current.load(Ordering::Relaxed) % servers.len()]
+        let configured = &self.0.config.servers;
+        self.servers().iter().find_map(|next| configured.iter().find(|server| *server == next)).unwrap_or(&configured[0])
+    }
+
+    /// The server that is asked first at the moment, configured or learned.
+    pub fn current_server(&self) -> String {
+        self.0.servers.lock().first().to_owned()
+    }
+
+    /// All servers that it knows, in the order in which they are asked.
+    pub fn servers(&self) -> Vec<String> {
+        self.0.servers.lock().all()
+    }
+
+    /// Takes in the addresses of masters that are alive: they are asked next when the server in use fails.
+    pub fn learn_servers(&self, living: &[String]) {
+        self.0.servers.lock().learn(living, &self.0.config.servers);
     }
 
     /// The next request begins with the next server.
     pub fn next_server(&self) {
-        self.0.current.fetch_add(1, Ordering::Relaxed);
+        self.server_failed(&self.current_server());
+    }
+
+    pub(crate) fn server_failed(&self, server: &str) {
+        self.0.servers.lock().failed(server);
     }
 
     async fn send(&self, request: &Request, timeout: Option<Duration>) -> Result<reqwest::Response, Error> {
         let mut last = None;
-        for _ in 0..self.0.config.servers.len() {
-            let server = self.server().to_owned();
+        for server in self.servers() {
             match self.send_to(&server, request, timeout).await {
                 Err(Error::Transport { server, reason, unsent }) => {
-                    self.next_server();
+                    self.server_failed(&server);
                     let repeatable = unsent || request.method == http::Method::GET;
                     last = Some(Error::Transport { server, reason, unsent });
                     if !repeatable {
@@ -247,7 +277,7 @@ impl Client {
         let answer = self.send(&request, Some(timeout)).await?;
         let (status, headers) = (answer.status(), answer.headers().clone());
         let body =
-            answer.bytes().await.map_err(|e| Error::Transport { server: self.server().to_owned(), reason: chain(&e), unsent: false })?;
+            answer.bytes().await.map_err(|e| Error::Transport { server: self.current_server(), reason: chain(&e), unsent: false })?;
         Ok(Response { status, headers, body })
     }
 

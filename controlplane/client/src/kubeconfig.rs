@@ -189,6 +189,18 @@ impl KubeConfig {
         }
     }
 
+    /// PEM of the authority that the current context trusts, if it names one.
+    ///
+    /// # Errors
+    /// [`Error::Config`] when it cannot be read.
+    pub fn authority(&self) -> Result<Option<String>, Error> {
+        let context = self.contexts.iter().find(|entry| entry.name == self.current_context);
+        let Some(entry) = context.and_then(|current| self.clusters.iter().find(|entry| entry.name == current.context.cluster)) else {
+            return Ok(None);
+        };
+        material(entry.cluster.certificate_authority_data.as_deref(), entry.cluster.certificate_authority.as_deref())
+    }
+
     /// What a client needs to use a context (the current one if none is named).
     ///
     /// # Errors

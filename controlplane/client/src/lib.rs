@@ -9,6 +9,7 @@ pub mod client;
 pub mod join;
 pub mod kubeconfig;
 pub mod reflector;
+mod servers;
 pub mod tls;
 pub mod token;
 pub mod upgrade;

@@ -27,11 +27,10 @@ impl Client {
     /// [`Error::Api`] when the server refuses the upgrade, [`Error::Transport`] when it does not answer.
     pub async fn websocket(&self, path: &str, protocols: &[&str]) -> Result<(Socket, String), Error> {
         let mut last = None;
-        for _ in 0..self.config().servers.len() {
-            let server = self.server().to_owned();
+        for server in self.servers() {
             match self.websocket_at(&server, path, protocols).await {
                 Err(Error::Transport { server, reason, unsent: true }) => {
-                    self.next_server();
+                    self.server_failed(&server);
                     last = Some(Error::Transport { server, reason, unsent: true });
                 }
                 other => return other,

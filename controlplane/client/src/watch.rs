@@ -61,7 +61,7 @@ impl Client {
     pub async fn watch(&self, path: &str) -> Result<impl Stream<Item = Result<WatchEvent, Error>> + Send + Unpin + use<>, Error> {
         let separator = if path.contains('?') { '&' } else { '?' };
         let body = self.stream(Request::get(format!("{path}{separator}watch=true"))).await?;
-        let server = self.server().to_owned();
+        let server = self.current_server();
         Ok(Box::pin(lines(body).map(move |line| match line {
             Ok(line) => parse(&line),
             Err(error) => Err(Error::Transport { server: server.clone(), reason: error.to_string(), unsent: false }),

@@ -44,7 +44,14 @@ impl PullToken {
         if options.mirrors.is_empty() {
             return options;
         }
-        match self.token().await {
+        let token = self.token().await;
+        // the master that answers comes first: the one that the node joined by may be gone
+        let current = self.client.current_server();
+        match options.mirrors.iter().position(|mirror| mirror.url == current) {
+            Some(at) => options.mirrors.rotate_left(at),
+            None => options.mirrors[0].url = current,
+        }
+        match token {
             Some(token) => options.mirrors.iter_mut().for_each(|mirror| mirror.auth = Auth::Bearer(token.clone())),
             None => options.mirrors.clear(),
         }

@@ -1,0 +1,78 @@
+//! In which order the masters are asked.
+
+use std::collections::VecDeque;
+
+/// So many addresses are kept beside those that were configured: masters come and go for years, and each dead address costs a timeout.
+const LEARNED_MAX: usize = 9;
+
+/// Base addresses, the one that is asked first in front. Never empty.
+#[derive(Debug)]
+pub(crate) struct Servers(VecDeque<String>);
+
+impl Servers {
+    pub(crate) fn new(configured: &[String]) -> Option<Self> {
+        (!configured.is_empty()).then(|| Self(configured.iter().cloned().collect()))
+    }
+
+    pub(crate) fn first(&self) -> &str {
+        &self.0[0]
+    }
+
+    pub(crate) fn all(&self) -> Vec<String> {
+        self.0.iter().cloned().collect()
+    }
+
+    /// Puts a server last. Many requests see the same one fail, and together they must not skip the next.
+    pub(crate) fn failed(&mut self, server: &str) {
+        if let Some(failed) = self.0.iter().position(|known| known == server).and_then(|at| self.0.remove(at)) {
+            self.0.push_back(failed);
+        }
+    }
+
+    /// The server in use stays first, these follow it. Those that are not named may only be down, and come last.
+    pub(crate) fn learn(&mut self, living: &[String], configured: &[String]) {
+        let known = std::mem::take(&mut self.0);
+        let mut learned = 0;
+        for server in known.iter().take(1).chain(living).chain(&known) {
+            let is_learned = !configured.contains(server);
+            if !self.0.contains(server) && (!is_learned || learned < LEARNED_MAX) {
+                learned += usize::from(is_learned);
+                self.0.push_back(server.clone());
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn list(text: &str) -> Vec<String> {
+        text.split(' ').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn requests_that_fail_together_go_on_with_the_same_server() {
+        let mut servers = Servers::new(&list("a b c")).unwrap();
+        (0..3).for_each(|_| servers.failed("a"));
+        assert_eq!(servers.all(), list("b c a"));
+    }
+
+    #[test]
+    fn living_masters_come_before_those_that_are_down() {
+        let configured = list("a");
+        let mut servers = Servers::new(&configured).unwrap();
+        servers.learn(&list("c a b"), &configured);
+        assert_eq!(servers.all(), list("a c b"));
+        servers.learn(&list("b d"), &configured);
+        assert_eq!(servers.all(), list("a b d c"));
+    }
+
+    #[test]
+    fn old_masters_are_forgotten_and_configured_ones_never() {
+        let configured = list("a b");
+        let mut servers = Servers::new(&configured).unwrap();
+        (0..100).for_each(|number| servers.learn(&[number.to_string()], &configured));
+        assert_eq!(servers.all(), list("a 99 98 97 96 95 94 93 92 91 b"));
+    }
+}
