@@ -1,0 +1,99 @@
+//! What a released program stored opens whole, and what it offered is still there. `record` made the folder of each release with its program.
+//!
+//! The verbs and options are compared in `src/main.rs`, a whole cluster of `up` goes on in `integration/tests/restarts`.
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on fails here")]
+
+#[path = "../support/mod.rs"]
+mod support;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::process::Command;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use support::operator::{succeeds, until_readable};
+use support::{Master, eventually};
+use tempfile::TempDir;
+use trierarch_client::{Client, Config, Request, tls};
+use trierarch_controlplane::identity::{Bundle, pki};
+
+fn unpacked() -> (TempDir, Bundle) {
+    let _installed = rustls::crypto::ring::default_provider().install_default();
+    let dir = tempfile::tempdir().unwrap();
+    tar::Archive::new(zstd::Decoder::new(&include_bytes!("cd99fc9/stored.tar.zst")[..]).unwrap()).unpack(dir.path()).unwrap();
+    let bundle = pki::load_bundle(&dir.path().join("master")).unwrap().unwrap();
+    (dir, bundle)
+}
+
+fn trierarch(dir: &Path, words: &str) -> String {
+    succeeds(&Command::new(env!("CARGO_BIN_EXE_trierarch")).current_dir(dir).args(words.split(' ')).output().unwrap())
+}
+
+/// Every object is as it was served then, a token of then is good, and more can be written.
+async fn has_everything(master: &Master, dir: &Path, bundle: &Bundle) {
+    let client = master.client(bundle);
+    let objects: BTreeMap<String, Vec<Value>> = serde_json::from_slice(&std::fs::read(dir.join("objects.json")).unwrap()).unwrap();
+    assert!(objects.values().flatten().count() > 35);
+    for (path, items) in objects {
+        assert!(until_readable(&client, &path).await["items"] == json!(items), "{path} differs");
+    }
+    let token = std::fs::read_to_string(dir.join("robot-token")).unwrap().trim().to_owned();
+    let tls = Arc::new(tls::config(&bundle.cluster.certificate_pem, None).unwrap());
+    let robot = Client::new(Config { tls, token: Some(Arc::new(move || Some(token.clone()))), ..client.config().clone() }).unwrap();
+    robot.get::<Value>("/api/v1/namespaces/kept/secrets/secret").await.unwrap();
+    let new = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "new"}});
+    client.create::<Value>("/api/v1/namespaces/kept/configmaps", &new).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_data_directory_opens_whole() {
+    let (dir, bundle) = unpacked();
+    has_everything(&Master::start(dir.path(), "master", &[]), dir.path(), &bundle).await;
+}
+
+#[tokio::test]
+async fn a_backup_is_restored_whole() {
+    let (dir, bundle) = unpacked();
+    trierarch(dir.path(), "raft backup verify backup");
+    trierarch(dir.path(), &format!("raft restore backup --data-dir restored --token {}", bundle.token().unwrap()));
+    has_everything(&Master::start(dir.path(), "restored", &[]), dir.path(), &bundle).await;
+}
+
+#[test]
+fn an_image_store_gives_the_same_images() {
+    let (dir, _) = unpacked();
+    let read = |name: &str| std::fs::read(dir.path().join(name)).unwrap();
+    assert_eq!(trierarch(dir.path(), "images --data-dir machine"), String::from_utf8(read("images.txt")).unwrap());
+    trierarch(dir.path(), "image export --data-dir machine -o again.tar kept:1 kept:2 other.test/team/kept:1");
+    assert!(read("again.tar") == read("images.tar"), "the exported archives differ");
+}
+
+#[tokio::test]
+async fn every_resource_and_route_is_still_served() {
+    let (dir, bundle) = unpacked();
+    let master =
+        Master::start(dir.path(), "master", &["--experiments", "--images-dir", dir.path().join("machine/images").to_str().unwrap()]);
+    let client = master.client(&bundle);
+    until_readable(&client, "/api/v1/namespaces/kept").await;
+    for line in include_str!("cd99fc9/resources.txt").lines() {
+        let [group, name, ref verbs @ ..] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        let listed: Value = client.get(group).await.unwrap();
+        let resource = listed["resources"].as_array().unwrap().iter().find(|resource| resource["name"] == name).expect(line);
+        assert!(verbs.iter().all(|verb| resource["verbs"].as_array().unwrap().contains(&json!(verb))), "{line}: {resource}");
+    }
+    for line in include_str!("cd99fc9/routes.txt").lines() {
+        let [method, path, code] = line.split(' ').collect::<Vec<_>>()[..] else { panic!("{line}") };
+        // the names of an older image store are taken in after the start
+        eventually(line, async || {
+            let request = Request { method: method.parse().unwrap(), ..Request::get(path) };
+            // some answers never end
+            match client.stream(request).await {
+                Ok(_body) => code.starts_with('2'),
+                Err(error) => error.reason().is_some_and(|reason| reason.code().to_string() == code),
+            }
+            .then_some(())
+        })
+        .await;
+    }
+}
