@@ -13,7 +13,9 @@ mod kubectl;
 mod lab;
 mod local;
 mod log;
+mod machine;
 mod quantity;
+mod registries;
 mod verbs;
 
 #[global_allocator]
@@ -34,13 +36,15 @@ Begin with:
   trierarch up                       a cluster of three masters and two nodes on this machine
   export KUBECONFIG=$(trierarch kubeconfig)
   kubectl get nodes
-  trierarch build -t shop:1 docs/demo/shop && trierarch push shop:1
-  kubectl apply -f docs/demo/shop/
+  trierarch demo                     writes a small application, and says how to deploy it
   trierarch stop                     ends its processes and keeps everything: up goes on with it
   trierarch down                     removes it
 
+On several machines:
+  trierarch server --init --service  the first master; it prints how the others join
+
 Without a cluster:
-  trierarch run --rm -it shop:1 sh   a single container
+  trierarch run --rm -it alpine sh   a single container
   trierarch ps -a                    what run has started
 
 Completion:
@@ -64,6 +68,8 @@ enum Verb {
     Down(verbs::down::Args),
     /// Print where the administrator's kubeconfig is
     Kubeconfig(verbs::kubeconfig::Args),
+    /// Write a small application to try a cluster with
+    Demo(verbs::demo::Args),
     /// Stop and start nodes of the cluster on this machine
     Node(verbs::node::Args),
     /// Build, list, import, export, push and pull images
@@ -77,6 +83,10 @@ enum Verb {
     Push(verbs::image::Alone<verbs::image::Named>),
     /// Fetch an image: from the cluster's registry unless the name begins with a host
     Pull(verbs::image::Alone<verbs::image::Named>),
+    /// Keep a name and password for another registry
+    Login(verbs::login::Args),
+    /// Forget the name and password for a registry
+    Logout(verbs::login::Registry),
     /// Run a single container, without a cluster
     Run(verbs::run::Args),
     /// List containers of run
@@ -95,6 +105,15 @@ enum Verb {
     Server(verbs::server::Args),
     /// Run a node
     Agent(verbs::agent::Args),
+    /// Print the commands by which further masters and nodes join
+    JoinToken(verbs::join_token::Args),
+    /// Add other machines to the cluster, by SSH
+    Machines(verbs::machines::Args),
+    /// Take this machine out of its cluster, and remove what it kept
+    Leave(verbs::leave::Args),
+    /// Write the manual pages
+    #[command(hide = true)]
+    Man { directory: std::path::PathBuf },
     /// Print a completion script for a shell
     Completion {
         /// Which shell
@@ -182,6 +201,13 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::Raft(args) => verbs::raft::run(&args),
         Verb::Server(args) => verbs::server::run(args),
         Verb::Agent(args) => verbs::agent::run(args),
+        Verb::JoinToken(args) => verbs::join_token::run(&args),
+        Verb::Machines(args) => verbs::machines::run(&args),
+        Verb::Leave(args) => verbs::leave::run(&args),
+        Verb::Login(args) => verbs::login::login(&args),
+        Verb::Logout(registry) => verbs::login::logout(&registry),
+        Verb::Demo(args) => verbs::demo::run(&args),
+        Verb::Man { directory } => Ok(clap_mangen::generate_to(Cli::command(), directory)?),
         Verb::Completion { shell } => {
             clap_complete::generate(shell, &mut Cli::command(), "trierarch", &mut std::io::stdout());
             Ok(())
@@ -213,6 +239,24 @@ mod tests {
         assert!(nobody_reads("failed printing to stdout: Broken pipe (os error 32)"));
         assert!(!nobody_reads("failed printing to stdout: No space left on device (os error 28)"));
         assert!(!nobody_reads("index out of bounds"));
+    }
+
+    #[test]
+    fn every_released_verb_and_option_is_still_there() {
+        let mut program = Cli::command();
+        program.build();
+        for line in include_str!("../tests/released/cd99fc9/command-line.txt").lines() {
+            let (options, verbs): (Vec<_>, Vec<_>) = line.split(' ').skip(1).partition(|word| word.starts_with('-'));
+            let verb = verbs.iter().try_fold(&program, |above, verb| above.find_subcommand(verb)).expect(line);
+            let spellings = |option: &clap::Arg| {
+                let long = option.get_long().into_iter().chain(option.get_all_aliases().unwrap_or_default());
+                long.map(|name| format!("--{name}")).chain(option.get_short().map(|letter| format!("-{letter}"))).collect::<Vec<_>>()
+            };
+            let known: Vec<String> = verb.get_arguments().flat_map(spellings).collect();
+            for option in options {
+                assert!(known.iter().any(|spelling| spelling == option), "{verbs:?} has lost {option}");
+            }
+        }
     }
 
     #[test]

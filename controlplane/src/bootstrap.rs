@@ -92,8 +92,14 @@ pub fn objects(facts: &Facts) -> Vec<Value> {
     objects.push(json!({
         "apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": crate::replication::ACCOUNT, "namespace": "kube-system"},
     }));
-    let agent = facts.token.for_agents();
-    objects.push(json!({
+    objects.push(token_secret(&facts.token, None));
+    objects
+}
+
+/// The Secret that makes a token admit agents, for ever or until it `expires`.
+pub fn token_secret(token: &JoinToken, expires: Option<jiff::Timestamp>) -> Value {
+    let agent = token.for_agents();
+    let mut secret = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "bootstrap.kubernetes.io/token",
         "metadata": {"name": format!("bootstrap-token-{}", agent.id), "namespace": "kube-system"},
         "stringData": {
@@ -101,8 +107,11 @@ pub fn objects(facts: &Facts) -> Vec<Value> {
             "usage-bootstrap-authentication": "true", "usage-bootstrap-signing": "true",
             "auth-extra-groups": "system:bootstrappers:trierarch",
         },
-    }));
-    objects
+    });
+    if let Some(expires) = expires {
+        secret["stringData"]["expiration"] = json!(format!("{expires:.0}"));
+    }
+    secret
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use trierarch_images::private;
 /// Directories with contents: the store holds Secrets. Each is closed by itself, as the one above them may have to stay open.
 const FOLDERS: [&str; 2] = ["store", "pki"];
 /// How the names of what else is ours begin.
-const MORE: [&str; 3] = ["images", "member.", "store."];
+const MORE: [&str; 5] = ["images", "kubeconfig", "machine.", "member.", "store."];
 
 /// Makes the directory, or closes what an earlier version left open in it. One that others use as well stays as it is around that.
 ///

@@ -10,6 +10,7 @@ use jiff::{SignedDuration, Timestamp};
 use trierarch_api::Registry;
 use trierarch_apiserver::{ServiceAccountKeys, Settings};
 use trierarch_client::JoinToken;
+use trierarch_client::token::Admits;
 use trierarch_raft::{Store, StoreConfig};
 
 use crate::bootstrap::{self, Facts};
@@ -99,13 +100,15 @@ impl MasterConfig {
         }
     }
 
-    fn names(&self) -> Names {
+    fn names(&self, dns_names: &[String]) -> Names {
         let mut addresses = vec![self.advertise, IpAddr::V4(Ipv4Addr::LOCALHOST), bootstrap::api_address(self.service_cidr).into()];
         addresses.extend(&self.sans);
         addresses.sort_unstable();
         addresses.dedup();
         let lifetime = self.certificate_lifetime.try_into().unwrap_or(LEAF_LIFETIME);
-        Names { lifetime, ..Names::new(&self.name, addresses, &self.cluster_domain) }
+        let mut names = Names { lifetime, ..Names::new(&self.name, addresses, &self.cluster_domain) };
+        names.dns_names.extend_from_slice(dns_names);
+        names
     }
 
     fn store(&self, membership: &Membership, bundle: &Bundle, pki: &Pki) -> StoreConfig {
@@ -127,7 +130,24 @@ impl MasterConfig {
 /// # Errors
 /// What keeps it from starting: keys, ports, a damaged store.
 pub fn run(config: MasterConfig) -> anyhow::Result<()> {
-    actix_rt::System::new().block_on(serve(config))
+    run_with(config, Extras::default())
+}
+
+/// What a master on a machine of its own is told beside its configuration.
+#[derive(Default)]
+pub struct Extras {
+    /// Further names of the server's certificate.
+    pub dns_names: Vec<String>,
+    /// Called once it is a member and serves, on a thread that may block.
+    pub on_serving: Option<Box<dyn FnOnce() + Send>>,
+}
+
+/// As [`run`].
+///
+/// # Errors
+/// As there.
+pub fn run_with(config: MasterConfig, extras: Extras) -> anyhow::Result<()> {
+    actix_rt::System::new().block_on(serve(config, extras))
 }
 
 /// The id and the bundle of this member: from disk, made anew, or from the cluster that it joins.
@@ -157,6 +177,11 @@ async fn identify(config: &MasterConfig) -> anyhow::Result<(Membership, Bundle, 
             pki::save_bundle(&config.data_dir, &bundle)?;
             Ok((Membership { id: 1, joined: false }, bundle, None))
         }
+        Start::Join { token, .. } if token.admits == Admits::Agent => {
+            bail!(
+                "this token (tri-agent...) admits nodes, a master needs the other one (tri-server...): trierarch join-token on a master prints both"
+            )
+        }
         Start::Join { servers, token } => {
             let joiner = Joiner::reach(servers.clone(), token.clone()).await?;
             let (id, bundle) = joiner.apply(config.application(membership.map(|member| member.id))).await?;
@@ -169,14 +194,14 @@ async fn identify(config: &MasterConfig) -> anyhow::Result<(Membership, Bundle, 
     }
 }
 
-async fn serve(config: MasterConfig) -> anyhow::Result<()> {
+async fn serve(config: MasterConfig, extras: Extras) -> anyhow::Result<()> {
     // the port first: a master that cannot be reached must not join
     let listener = TcpListener::bind(config.listen).with_context(|| format!("cannot listen on {}", config.listen))?;
     listener.set_nonblocking(true).context("cannot prepare the API's socket")?;
     let (membership, bundle, joiner) = identify(&config).await?;
-    let pki = Arc::new(Pki::new(bundle.clone(), config.names(), crate::clock::now())?);
+    let pki = Arc::new(Pki::new(bundle.clone(), config.names(&extras.dns_names), crate::clock::now())?);
     let store = Store::open(config.store(&membership, &bundle, &pki)).await?;
-    let served = serve_with(&store, listener, Identified { membership, bundle, joiner, pki }, config).await;
+    let served = serve_with(&store, listener, Identified { membership, bundle, joiner, pki }, config, extras).await;
     store.close().await;
     served
 }
@@ -190,7 +215,13 @@ struct Identified {
 }
 
 /// Serves from an open store, which the caller closes however this ends.
-async fn serve_with(store: &Store, listener: TcpListener, identified: Identified, config: MasterConfig) -> anyhow::Result<()> {
+async fn serve_with(
+    store: &Store,
+    listener: TcpListener,
+    identified: Identified,
+    config: MasterConfig,
+    extras: Extras,
+) -> anyhow::Result<()> {
     let Identified { membership, bundle, joiner, pki } = identified;
     if !membership.joined {
         match &joiner {
@@ -240,7 +271,10 @@ async fn serve_with(store: &Store, listener: TcpListener, identified: Identified
     };
     let leader = actix_rt::spawn(leadership::follow(parts));
     let renewal = actix_rt::spawn(renew(Arc::clone(&pki)));
-    let announcement = actix_rt::spawn(masters::announce(store.clone(), config.names()));
+    let announcement = actix_rt::spawn(masters::announce(store.clone(), config.names(&extras.dns_names)));
+    if let Some(on_serving) = extras.on_serving {
+        actix_rt::task::spawn_blocking(on_serving);
+    }
     let failure = tokio::select! {
         outcome = wait_for_end() => {
             outcome?;

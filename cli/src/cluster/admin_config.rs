@@ -1,20 +1,28 @@
 //! The administrator's kubeconfig. People add clusters and namespaces to it, so only the cluster's own entries are written anew.
 
+use std::path::Path;
+
+use anyhow::Context as _;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use trierarch_controlplane::identity::pki;
 
 use super::topology::Topology;
 
 /// The kubeconfig of a cluster's administrator.
 pub fn of(topology: &Topology, authority: &str, certificate: &str, key: &str) -> Value {
-    let name = format!("trierarch-{}", topology.name);
+    named(&format!("trierarch-{}", topology.name), &format!("https://127.0.0.1:{}", topology.port), authority, certificate, key)
+}
+
+/// As [`of`], for a cluster at any address.
+pub fn named(name: &str, server: &str, authority: &str, certificate: &str, key: &str) -> Value {
     let user = format!("{name}-admin");
     json!({
         "apiVersion": "v1",
         "kind": "Config",
         "clusters": [{"name": name, "cluster": {
-            "server": format!("https://127.0.0.1:{}", topology.port),
+            "server": server,
             "certificate-authority-data": STANDARD.encode(authority),
         }}],
         "contexts": [{"name": name, "context": {"cluster": name, "user": user}}],
@@ -24,6 +32,24 @@ pub fn of(topology: &Topology, authority: &str, certificate: &str, key: &str) ->
             "client-key-data": STANDARD.encode(key),
         }}],
     })
+}
+
+/// Writes our entries into the kubeconfig at this path.
+///
+/// # Errors
+/// Of the disk.
+pub fn write(path: &Path, ours: &Value) -> anyhow::Result<()> {
+    let kubeconfig = match std::fs::read_to_string(path) {
+        Ok(text) => renew(&text, ours).unwrap_or_else(|error| {
+            let aside = path.with_extension(format!("unreadable-{}", jiff::Timestamp::now().as_second()));
+            eprintln!("{} cannot be read ({error}): it is kept as {}", path.display(), aside.display());
+            // what cannot be kept is replaced all the same: it was of no use
+            let _kept = std::fs::rename(path, &aside);
+            ours.clone()
+        }),
+        Err(_missing) => ours.clone(),
+    };
+    pki::write_private(path, serde_yaml::to_string(&kubeconfig)?.as_bytes()).with_context(|| format!("cannot write {}", path.display()))
 }
 
 /// `text` with the entries of `ours` in place of those of the same name. A context that is there stays: it may name a namespace.

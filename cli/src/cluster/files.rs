@@ -42,18 +42,7 @@ pub fn prepare(topology: &Topology) -> anyhow::Result<()> {
     write(topology, "authority.pem", &bundle.cluster.certificate_pem)?;
     let admin = bundle.cluster.issue(&LeafRequest::client("kubernetes-admin", Some("system:masters")), now)?;
     let ours = admin_config::of(topology, &bundle.cluster.certificate_pem, &admin.certificate_pem, &admin.key_pem);
-    let path = topology.kubeconfig();
-    let kubeconfig = match std::fs::read_to_string(&path) {
-        Ok(text) => admin_config::renew(&text, &ours).unwrap_or_else(|error| {
-            let aside = path.with_extension(format!("unreadable-{}", now.as_second()));
-            eprintln!("{} cannot be read ({error}): it is kept as {}", path.display(), aside.display());
-            // what cannot be kept is replaced all the same: it was of no use
-            let _kept = std::fs::rename(&path, &aside);
-            ours.clone()
-        }),
-        Err(_missing) => ours.clone(),
-    };
-    write(topology, "kubeconfig", &serde_yaml::to_string(&kubeconfig)?)?;
+    admin_config::write(&topology.kubeconfig(), &ours)?;
     describe(topology)
 }
 

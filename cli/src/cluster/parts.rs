@@ -74,7 +74,7 @@ pub fn command(topology: &Topology, part: &str, program: &Path) -> anyhow::Resul
 pub fn master(topology: &Topology, host: &Host, program: &Path) -> anyhow::Result<Command> {
     let mut command = command(topology, &host.name, program)?;
     command
-        .arg("server")
+        .args(["server", "--supervised"])
         .args(["--name", &host.name])
         .arg("--data-dir")
         .arg(topology.master_dir(host))

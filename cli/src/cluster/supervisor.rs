@@ -267,7 +267,8 @@ impl Supervisor {
             .args(["--cpu-millis", &topology.node_cpu_millis.to_string()])
             .args(["--memory-bytes", &topology.node_memory_bytes.to_string()])
             .arg("--token-file")
-            .arg(topology.data_dir.join("agent-token"));
+            .arg(topology.data_dir.join("agent-token"))
+            .arg("--supervised");
         for server in topology.servers() {
             command.args(["--join", &server]);
         }

@@ -62,6 +62,14 @@ pub fn ready_for_node(data_dir: &Path, images_dir: &Path) -> anyhow::Result<()> 
     in_its_place(images_dir).map_or(Ok(()), |(above, name)| provide(above, &[name]))
 }
 
+/// Mounts what [`ready_for_node`] has given a file system of its own.
+///
+/// # Errors
+/// It cannot be mounted.
+pub fn find_for_node(data_dir: &Path) -> anyhow::Result<()> {
+    disk::find(data_dir, &["containers", "pods", "images"]).map(drop)
+}
+
 /// Mounts a directory of images that has a file system of its own: masters need none, but others may have given it one.
 ///
 /// # Errors

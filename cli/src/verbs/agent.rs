@@ -4,11 +4,14 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use trierarch_agent::AgentConfig;
 use trierarch_agent::bootstrap::{Identity, Join};
 use trierarch_client::JoinToken;
+use trierarch_client::token::Admits;
 use trierarch_images::{Auth, Mirror};
+
+use crate::machine::{self, Networks, Part, Role, address, service};
 
 /// Arguments of `agent`.
 #[derive(clap::Args, Debug)]
@@ -16,17 +19,17 @@ pub struct Args {
     /// Name of this node [default: the host's name]
     #[arg(long)]
     pub name: Option<String>,
-    /// The node's address
+    /// The node's address [default: the one from which it reaches the masters]
     #[arg(long)]
-    pub address: Ipv4Addr,
+    pub address: Option<Ipv4Addr>,
     /// Where pods and keys are kept
     #[arg(long, default_value = "/var/lib/trierarch/agent")]
     pub data_dir: PathBuf,
     /// Where images are kept [default: images in the data directory]
     #[arg(long)]
     pub images_dir: Option<PathBuf>,
-    /// A master (may be given several times)
-    #[arg(long, required = true)]
+    /// A master; the node learns of the others (may be given several times)
+    #[arg(long, required = true, value_parser = address::master_url)]
     pub join: Vec<String>,
     /// The agent join token; not needed once the node has joined
     #[arg(long, env = "TRIERARCH_TOKEN", hide_env_values = true)]
@@ -34,6 +37,14 @@ pub struct Args {
     /// A file that holds it
     #[arg(long)]
     pub token_file: Option<PathBuf>,
+    /// Run as the service trierarch-agent of systemd, also after a reboot; returns when the node is ready
+    #[arg(long)]
+    pub service: bool,
+    /// A part of a cluster of `up`, which `down` removes
+    #[arg(long, hide = true)]
+    pub supervised: bool,
+    #[command(flatten)]
+    pub networks: Networks,
     /// The cgroup below which pods run
     #[arg(long, default_value = "trierarch/node")]
     pub cgroup_parent: String,
@@ -55,8 +66,8 @@ pub struct Args {
 pub fn token(text: Option<&str>, file: Option<&Path>) -> anyhow::Result<Option<JoinToken>> {
     let text = match (text, file) {
         (Some(text), _) => Some(text.to_owned()),
-        (None, Some(path)) => match std::fs::read_to_string(path) {
-            Ok(text) => Some(text),
+        (None, Some(path)) => match std::fs::read(path) {
+            Ok(bytes) => Some(trierarch_runtime::text::decode(&bytes).with_context(|| format!("cannot read {}", path.display()))?),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
             Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
         },
@@ -65,30 +76,59 @@ pub fn token(text: Option<&str>, file: Option<&Path>) -> anyhow::Result<Option<J
     Ok(text.map(|text| text.parse()).transpose()?)
 }
 
+/// Keeps the masters' secret off nodes. One that has joined with it before goes on, so that an upgrade stops no node.
+fn check_token(join: &Join) -> anyhow::Result<()> {
+    const WRONG: &str = "this token (tri-server...) is the masters' secret, a node takes the other one (tri-agent...): trierarch join-token on a master prints both";
+    if join.token.as_ref().is_some_and(|token| token.admits == Admits::Server) {
+        if !join.pki_dir.join("client.pem").exists() {
+            bail!(WRONG);
+        }
+        tracing::warn!(error = WRONG, "Started with the wrong token");
+    }
+    Ok(())
+}
+
 /// Runs the node until SIGTERM. Pods go on without it.
 ///
 /// # Errors
 /// What keeps it from starting.
 pub fn run(args: Args) -> anyhow::Result<()> {
-    let name = match args.name {
-        Some(name) => name,
-        None => nix::unistd::gethostname().context("cannot read the host name")?.to_string_lossy().into_owned(),
-    };
-    let join = Join {
-        node_name: name.clone(),
-        addresses: vec![IpAddr::V4(args.address)],
+    let name = machine::name(args.name.as_deref())?;
+    if let Some(problem) = trierarch_api::names::dns_subdomain(&name).first() {
+        bail!("{name:?} is no name for a node, give another --name: {problem}");
+    }
+    let address = args.address.or_else(|| address::own(&args.join)).context("no route leads to the masters: give --address")?;
+    let part = Part {
+        data_dir: std::path::absolute(&args.data_dir)?,
+        role: Role::Agent,
+        name: name.clone(),
+        address: IpAddr::V4(address),
         servers: args.join.clone(),
-        token: token(args.token.as_deref(), args.token_file.as_deref())?,
-        pki_dir: args.data_dir.join("pki"),
-        user_agent: concat!("trierarch-agent/", env!("CARGO_PKG_VERSION")).to_owned(),
+        networks: args.networks.clone(),
+        sans: Vec::new(),
+        cgroup_parent: Some(args.cgroup_parent.clone()),
+        is_service: service::is_own(),
     };
+    let join = Join { token: token(args.token.as_deref(), args.token_file.as_deref())?, ..part.join() };
+    check_token(&join)?;
     let images_dir = args.images_dir.unwrap_or_else(|| args.data_dir.join("images"));
+    if args.service {
+        super::up::check::nft()?;
+        service::install(&part, join.token.as_ref(), &[&args.data_dir, &images_dir, &args.resolv_conf])?;
+        println!("Node {name} is ready at {address}. On a master, trierarch kubectl get nodes shows it.");
+        return Ok(());
+    }
     crate::data_dir::ready_for_node(&args.data_dir, &images_dir)?;
     actix_rt::System::new().block_on(async move {
         let identity = Identity::obtain(join).await?;
+        if !args.supervised
+            && let Err(error) = part.save()
+        {
+            tracing::warn!(error = format!("{error:#}"), "Could not write down which node this is");
+        }
         let mut config = AgentConfig::new(
             &name,
-            args.address,
+            address,
             identity.client.clone(),
             Arc::clone(&identity.serving) as _,
             identity.authority_pem.clone().into_bytes(),
@@ -97,6 +137,9 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         let mirror =
             |url: &String| Mirror { url: url.clone(), auth: Auth::Anonymous, ca_pem: Some(identity.authority_pem.clone().into_bytes()) };
         config.registries.mirrors = args.join.iter().map(mirror).collect();
+        config.cluster_dns = args.networks.dns_address();
+        (config.cluster_cidr, config.service_cidr) = (args.networks.pod_cidr, args.networks.service_cidr);
+        config.cluster_domain = args.networks.cluster_domain;
         config.images_dir = images_dir;
         config.data_dir = args.data_dir;
         config.cgroup_parent = args.cgroup_parent;

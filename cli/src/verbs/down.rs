@@ -90,16 +90,21 @@ pub async fn take_down(topology: &Topology, take: Take) -> anyhow::Result<()> {
     let more = [("images", take.images), ("log", take.logs)].into_iter().filter(|(_, wanted)| *wanted).map(|(name, _)| name);
     // the description comes last: what an interrupted `down` leaves is removed by the next one
     for name in ["builds"].into_iter().chain(more).chain(OF_ONE_CLUSTER) {
-        let path = topology.data_dir.join(name);
-        match std::fs::remove_file(&path) {
-            Err(error) if error.kind() == ErrorKind::IsADirectory || path.is_dir() => remove_directory(&path)?,
-            Err(error) if error.kind() != ErrorKind::NotFound => {
-                return Err(error).with_context(|| format!("cannot remove {}", path.display()));
-            }
-            _ => {}
-        }
+        remove(&topology.data_dir.join(name))?;
     }
     crate::data_dir::release(&topology.data_dir)
+}
+
+/// Removes a file or a directory, if it is there.
+///
+/// # Errors
+/// Of the disk.
+pub fn remove(path: &Path) -> anyhow::Result<()> {
+    match std::fs::remove_file(path) {
+        Err(error) if error.kind() == ErrorKind::IsADirectory || path.is_dir() => remove_directory(path),
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error).with_context(|| format!("cannot remove {}", path.display())),
+        _ => Ok(()),
+    }
 }
 
 /// Removes a directory with everything in it. Of a disk that is mounted there, or below, the contents go and the mount stays.

@@ -8,16 +8,14 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
-use serde_json::{Value, json};
-use trierarch_client::{Client, kubeconfig};
 use trierarch_images::build::BuildOptions;
-use trierarch_images::{Auth, Event, ExportError, ExportFormat, Image, ImportOptions, Mirror, Progress, Reference, RegistryOptions, Store};
+use trierarch_images::{Event, ExportError, ExportFormat, Image, ImportOptions, Imported, Progress, Reference, Store};
 
 use super::Exit;
-use crate::cluster::topology::Topology;
 use crate::kubectl::output::note;
 use crate::kubectl::whole_file;
 use crate::local::builder::Builder;
+use crate::registries;
 
 /// How long a step of an interrupted build may take to end.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
@@ -61,10 +59,13 @@ pub enum Action {
         /// The new name
         new_name: String,
     },
-    /// Take in the images of a docker or OCI archive, under the names that it carries
+    /// Take in the images of a docker or OCI archive, under the names that it carries: here, and in the cluster
     Import {
         /// The archive (tar, also compressed); - for standard input
         archive: PathBuf,
+        /// Do not send them to the cluster of $KUBECONFIG or of this machine's master
+        #[arg(long)]
+        local: bool,
     },
     /// Write images as one archive
     Export {
@@ -83,7 +84,7 @@ pub enum Action {
 /// Shown below the help of `build`.
 pub const BUILD_EXAMPLES: &str = "\
 Examples:
-  trierarch build -t shop:1 docs/demo/shop
+  trierarch build -t shop:1 .
   trierarch build -t shop:2 --build-arg VERSION=2 --target web .
 
 FROM scratch, an image that is here, a stage, or an image to be pulled. What .containerignore or .dockerignore names stays out. RUN has this
@@ -165,8 +166,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         Action::Push(Named { name }) => runtime.block_on(push(&store, &data_dir, &name)),
         Action::Pull(Named { name }) => {
             let reference = reference(&name)?;
-            let mirrors = if names_a_host(&name) { Vec::new() } else { mirrors(&runtime, &data_dir) };
-            let options = RegistryOptions { mirrors, ..RegistryOptions::default() };
+            let options = if names_a_host(&name) { registries::named() } else { runtime.block_on(registries::for_pulls(&data_dir)) };
             runtime.block_on(trierarch_images::pull(&store, &reference, &options, progress()))?;
             Ok(())
         }
@@ -176,7 +176,10 @@ pub fn run(args: Args) -> anyhow::Result<()> {
             let image = store.find(&name)?.with_context(|| format!("image {name:?} not found"))?;
             Ok(store.tag(&image, &reference(&new_name)?)?)
         }
-        Action::Import { archive } => import(&store, &archive),
+        Action::Import { archive, local } => {
+            let imported = import(&store, &archive)?;
+            if local || !registries::has_own_store(&data_dir) { Ok(()) } else { runtime.block_on(share(&store, &data_dir, &imported)) }
+        }
         Action::Export { names, output, format } => {
             let names: Vec<Reference> = names.iter().map(|name| reference(name)).collect::<anyhow::Result<_>>()?;
             let format = if format == "docker" { ExportFormat::Docker } else { ExportFormat::Oci };
@@ -212,7 +215,7 @@ fn build(runtime: tokio::runtime::Runtime, store: &Store, data_dir: &Path, args:
         target: args.target,
         no_cache: args.no_cache,
         source_date_epoch: std::env::var("SOURCE_DATE_EPOCH").ok().and_then(|seconds| seconds.parse().ok()),
-        registry: RegistryOptions { mirrors: mirrors(&runtime, data_dir), ..RegistryOptions::default() },
+        registry: runtime.block_on(registries::for_pulls(data_dir)),
         runner: Some(builder.runner()),
     };
     let outcome = runtime.block_on(async {
@@ -225,21 +228,6 @@ fn build(runtime: tokio::runtime::Runtime, store: &Store, data_dir: &Path, args:
     drop(builder);
     runtime.shutdown_timeout(END_TIMEOUT);
     outcome
-}
-
-/// The registries that are asked before the one in a name: the cluster's, if one is up here.
-pub fn mirrors(runtime: &tokio::runtime::Runtime, data_dir: &Path) -> Vec<Mirror> {
-    let Ok(Some(topology)) = crate::cluster::load(data_dir) else { return Vec::new() };
-    if crate::cluster::supervisor(&topology).is_none() {
-        return Vec::new();
-    }
-    match runtime.block_on(cluster_registry(&topology)) {
-        Ok(mirror) => vec![mirror],
-        Err(error) => {
-            tracing::warn!(error = format!("{error:#}"), "The cluster's registry is not asked");
-            Vec::new()
-        }
-    }
 }
 
 fn reference(text: &str) -> anyhow::Result<Reference> {
@@ -325,7 +313,7 @@ fn remove(store: &Store, names: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn import(store: &Store, archive: &Path) -> anyhow::Result<()> {
+fn import(store: &Store, archive: &Path) -> anyhow::Result<Vec<Imported>> {
     let imported = if archive == Path::new("-") {
         trierarch_images::import(store, std::io::stdin().lock(), &ImportOptions::default(), &progress())
     } else {
@@ -338,6 +326,24 @@ fn import(store: &Store, archive: &Path) -> anyhow::Result<()> {
         1 => println!("Imported 1 image."),
         count => println!("Imported {count} images."),
     }
+    Ok(imported)
+}
+
+/// Sends imported images to the cluster, whatever host their names begin with.
+async fn share(store: &Store, data_dir: &Path, imported: &[Imported]) -> anyhow::Result<()> {
+    let cluster = match registries::of_cluster(data_dir).await {
+        Ok(cluster) => cluster,
+        // the kubeconfig may be of any other Kubernetes
+        Err(error) => {
+            note(format!("warning: the images are only on this machine: {error:#}"));
+            return Ok(());
+        }
+    };
+    for name in imported.iter().flat_map(|image| &image.names) {
+        let image = store.get(name)?.with_context(|| format!("image {name} is gone"))?;
+        trierarch_images::push(store, &image, name, &cluster, progress()).await?;
+    }
+    println!("The cluster's masters have them too.");
     Ok(())
 }
 
@@ -349,30 +355,9 @@ fn names_a_host(name: &str) -> bool {
 async fn push(store: &Store, data_dir: &Path, name: &str) -> anyhow::Result<()> {
     let destination = reference(name)?;
     let image = store.get(&destination)?.with_context(|| format!("image {name:?} not found: build or import it first"))?;
-    let options = if names_a_host(name) {
-        RegistryOptions::default()
-    } else {
-        let topology = crate::cluster::load(data_dir)?.with_context(|| {
-            format!("no cluster is up in {} to push to: start one with trierarch up, or name a registry", data_dir.display())
-        })?;
-        RegistryOptions { mirrors: vec![cluster_registry(&topology).await?], ..RegistryOptions::default() }
-    };
+    let options = if names_a_host(name) { registries::named() } else { registries::of_cluster(data_dir).await? };
     trierarch_images::push(store, &image, &destination, &options, progress()).await?;
     Ok(())
-}
-
-/// The registry of a cluster, with a token that may push.
-async fn cluster_registry(topology: &Topology) -> anyhow::Result<Mirror> {
-    let resolved = kubeconfig::load(&[topology.kubeconfig()])?.resolve(None, "trierarch-image")?;
-    let client = Client::new(resolved.config)?;
-    let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": 3600}});
-    let answer: Value = client
-        .create("/api/v1/namespaces/kube-system/serviceaccounts/image-pusher/token", &request)
-        .await
-        .context("the cluster gives no token for pushing")?;
-    let Some(token) = answer["status"]["token"].as_str() else { bail!("the cluster's answer holds no token") };
-    let authority = std::fs::read(topology.data_dir.join("authority.pem")).context("cannot read the cluster's authority")?;
-    Ok(Mirror { url: format!("https://127.0.0.1:{}", topology.port), auth: Auth::Bearer(token.to_owned()), ca_pem: Some(authority) })
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 
 use crate::cluster::caller::own_kubeconfig;
+use crate::machine::{Part, Role, address};
 
 /// Arguments of `kubeconfig`.
 #[derive(clap::Args, Debug)]
@@ -13,6 +14,9 @@ pub struct Args {
     /// Where the cluster is kept
     #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
     pub data_dir: PathBuf,
+    /// On a master: print a whole kubeconfig for another computer, which leads to this name or address
+    #[arg(long, value_parser = address::master_url)]
+    pub server: Option<String>,
 }
 
 /// Prints the path; to a user who started the cluster with `sudo`, that of his own copy.
@@ -21,6 +25,15 @@ pub struct Args {
 /// When no cluster is up.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let data_dir = std::path::absolute(&args.data_dir)?;
+    if let Some(server) = &args.server {
+        let master = Part::master(&data_dir)?;
+        let host = server.parse::<http::Uri>()?.host().unwrap_or_default().to_owned();
+        if host != master.name && host != master.address.to_string() && !master.sans.contains(&host) {
+            eprintln!("Clients accept a master at {host} only if it is its own address, or it was started with --san {host}.");
+        }
+        print!("{}", serde_yaml::to_string(&master.admin_config(Some(server))?)?);
+        return Ok(());
+    }
     // who is not root may not look there
     if !nix::unistd::geteuid().is_root() && std::fs::read_dir(&data_dir).is_err_and(|error| error.kind() == ErrorKind::PermissionDenied) {
         let home = std::env::var_os("HOME").context("set HOME, or try: sudo trierarch kubeconfig")?;
@@ -29,7 +42,16 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     }
     match crate::cluster::load(&data_dir)? {
         Some(topology) => println!("{}", topology.kubeconfig().display()),
-        None => bail!("no cluster is up in {}: start one with trierarch up", data_dir.display()),
+        None => {
+            let Some(master) = Part::find(&data_dir, Role::Server)? else {
+                bail!("no cluster is up in {}: start one with trierarch up", data_dir.display());
+            };
+            // a master may run for longer than a certificate lasts
+            if let Err(error) = master.write_kubeconfig() {
+                eprintln!("Its certificate is not renewed: {error:#}");
+            }
+            println!("{}", master.kubeconfig().display());
+        }
     }
     Ok(())
 }

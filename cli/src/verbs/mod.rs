@@ -2,9 +2,14 @@
 
 pub mod agent;
 pub mod containers;
+pub mod demo;
 pub mod down;
 pub mod image;
+pub mod join_token;
 pub mod kubeconfig;
+pub mod leave;
+pub mod login;
+pub mod machines;
 pub mod node;
 pub mod node_init;
 pub mod raft;
@@ -40,6 +45,19 @@ impl Exit {
     pub fn saying(code: u8, error: &anyhow::Error) -> anyhow::Error {
         Self { code, text: format!("{error:#}") }.into()
     }
+}
+
+/// How the user calls this program: the script that builds it says its own name.
+pub fn program() -> String {
+    std::env::var("TRIERARCH_CALLED_AS").unwrap_or_else(|_unset| "trierarch".to_owned())
+}
+
+/// Runs the asynchronous part of a verb on this thread.
+///
+/// # Errors
+/// Its own.
+pub fn block_on<T>(work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
+    tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(work)
 }
 
 /// Returns when the user, or the end of the login, wants this process to end.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
-use trierarch_images::{Image, Reference, RegistryOptions};
+use trierarch_images::{Image, Reference};
 use trierarch_network::HostPort;
 
 use super::Exit;
@@ -179,7 +179,7 @@ fn image(engine: &Engine, data_dir: &Path, name: &str) -> anyhow::Result<Image> 
     }
     let reference = reference.with_context(|| format!("{name:?} is no image name"))?;
     eprintln!("Image {name} is not here, pulling it");
-    let options = RegistryOptions { mirrors: super::image::mirrors(engine.tasks(), data_dir), ..RegistryOptions::default() };
+    let options = engine.tasks().block_on(crate::registries::for_pulls(data_dir));
     let pulled = engine.tasks().block_on(trierarch_images::pull(engine.store(), &reference, &options, super::image::progress()));
     pulled.with_context(|| format!("image {name:?} is not here and cannot be pulled; build it, or import it from an archive"))
 }

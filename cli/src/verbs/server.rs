@@ -1,12 +1,16 @@
 //! `trierarch server`: a master.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::io::Write as _;
+use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use trierarch_controlplane::master::{self, MasterConfig, Start};
+use trierarch_controlplane::identity::pki;
+use trierarch_controlplane::master::{self, Extras, MasterConfig, Start};
 use trierarch_raft::OpenError;
+
+use crate::machine::{self, Networks, Part, Role, address, invitation, service};
 
 /// The exit code of a master whose store is damaged: starting it again does not help (`EX_DATAERR` of sysexits.h).
 pub const DAMAGED: u8 = 65;
@@ -15,9 +19,11 @@ pub const DAMAGED: u8 = 65;
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  trierarch server --init                                    the first master of a new cluster; prints how others join
-  trierarch server --join https://10.0.0.1:6443 --token-file t
-                                                             one more master")]
+  trierarch server --init --service         the first master of a new cluster; prints how others join
+  trierarch server --service --join 10.0.0.1 --token tri-server...
+                                            one more master
+
+A master runs no pods: for that, start trierarch agent beside it.")]
 pub struct Args {
     /// Name of this master [default: the host's name]
     #[arg(long)]
@@ -34,17 +40,17 @@ pub struct Args {
     /// Where other masters are heard
     #[arg(long, default_value = "0.0.0.0:6444")]
     pub peer_listen: SocketAddr,
-    /// The address that others are told, if it is not the one listened on
+    /// The address that others are told [default: the one listened on, or that of the default route]
     #[arg(long)]
     pub advertise: Option<IpAddr>,
-    /// Further addresses that the server's certificate names
-    #[arg(long = "san")]
-    pub sans: Vec<IpAddr>,
+    /// A further name or address for the server's certificate, such as one that leads to all masters
+    #[arg(long = "san", value_parser = san)]
+    pub sans: Vec<String>,
     /// Begin a new cluster
     #[arg(long, conflicts_with = "join")]
     pub init: bool,
     /// Join the cluster of this master (may be given several times)
-    #[arg(long)]
+    #[arg(long, value_parser = address::master_url)]
     pub join: Vec<String>,
     /// The server join token
     #[arg(long, env = "TRIERARCH_TOKEN", hide_env_values = true)]
@@ -52,15 +58,14 @@ pub struct Args {
     /// A file that holds it
     #[arg(long)]
     pub token_file: Option<PathBuf>,
-    /// Addresses of pods
-    #[arg(long, default_value = "10.244.0.0/16")]
-    pub pod_cidr: String,
-    /// Addresses of Services
-    #[arg(long, default_value = "10.96.0.0/16")]
-    pub service_cidr: String,
-    /// Name of the cluster in DNS
-    #[arg(long, default_value = "cluster.local")]
-    pub cluster_domain: String,
+    /// Run as the service trierarch-server of systemd, also after a reboot; returns when the master is ready
+    #[arg(long)]
+    pub service: bool,
+    /// A part of a cluster of `up`, which has a kubeconfig and tokens of its own
+    #[arg(long, hide = true)]
+    pub supervised: bool,
+    #[command(flatten)]
+    pub networks: Networks,
     /// Seconds that the certificates which this master issues to itself are valid; it renews them after two thirds of that
     #[arg(long, env = "TRIERARCH_CERTIFICATE_SECONDS", default_value_t = 365 * 24 * 3600, value_parser = clap::value_parser!(u32).range(10..))]
     pub certificate_seconds: u32,
@@ -89,36 +94,62 @@ pub struct Args {
 /// # Errors
 /// What is in the way.
 pub fn run(args: Args) -> anyhow::Result<()> {
-    let name = match args.name {
-        Some(name) => name,
-        None => nix::unistd::gethostname().context("cannot read the host name")?.to_string_lossy().into_owned(),
+    let name = machine::name(args.name.as_deref())?;
+    let advertise = advertised(&args)?;
+    let part = Part {
+        data_dir: std::path::absolute(&args.data_dir)?,
+        role: Role::Server,
+        name: name.clone(),
+        address: advertise,
+        servers: vec![format!("https://{}", SocketAddr::new(advertise, args.listen.port()))],
+        networks: args.networks.clone(),
+        sans: args.sans.clone(),
+        cgroup_parent: None,
+        is_service: service::is_own(),
     };
-    let advertise = match (args.advertise, args.listen.ip()) {
-        (Some(address), _) => address,
-        (None, address) if !address.is_unspecified() => address,
-        (None, _) => bail!("give --advertise, or a --listen address that others can reach"),
-    };
+    let is_first = args.init && !pki::bundle_path(&args.data_dir).exists();
     let token = super::agent::token(args.token.as_deref(), args.token_file.as_deref())?;
-    let start = match (args.init, args.join.is_empty(), token) {
+    let start = match (args.init, args.join.is_empty(), token.clone()) {
         (true, ..) => Start::Init,
         (false, false, Some(token)) => Start::Join { servers: args.join, token },
-        (false, false, None) => bail!("joining needs the cluster's server token: give --token-file"),
+        (false, false, None) => {
+            bail!("joining needs the cluster's server token: give --token-file or --token; trierarch join-token on a master prints it")
+        }
         (false, true, _) => Start::Resume,
     };
     let images_dir = args.images_dir.unwrap_or_else(|| args.data_dir.join("images"));
+    if args.service {
+        service::install(&part, token.as_ref(), &[&args.data_dir, &images_dir])?;
+        return tell(&part, args.init);
+    }
     crate::data_dir::find_images(&images_dir)?;
-    let outcome = master::run(MasterConfig {
+    let mut extras =
+        Extras { dns_names: args.sans.iter().filter(|name| name.parse::<IpAddr>().is_err()).cloned().collect(), on_serving: None };
+    if !args.supervised {
+        extras.on_serving = Some(Box::new(move || {
+            // what a service prints goes to the journal, which is no place for tokens
+            let told = part
+                .write_kubeconfig()
+                .and_then(|()| part.save())
+                .and_then(|()| if part.is_service { Ok(()) } else { tell(&part, is_first) });
+            if let Err(error) = told {
+                tracing::warn!(error = format!("{error:#}"), "Could not write the administrator's kubeconfig");
+            }
+        }));
+    }
+    let Networks { pod_cidr, service_cidr, cluster_domain } = args.networks;
+    let config = MasterConfig {
         name,
         images_dir,
         data_dir: args.data_dir,
         listen: args.listen,
         peer_listen: args.peer_listen,
         advertise,
-        sans: args.sans,
+        sans: args.sans.iter().filter_map(|name| name.parse().ok()).collect(),
         start,
-        pod_cidr: cidr(&args.pod_cidr)?,
-        service_cidr: cidr(&args.service_cidr)?,
-        cluster_domain: args.cluster_domain,
+        pod_cidr: (pod_cidr.address(), pod_cidr.prefix()),
+        service_cidr: (service_cidr.address(), service_cidr.prefix()),
+        cluster_domain,
         certificate_lifetime: Duration::from_secs(args.certificate_seconds.into()),
         node_grace: Duration::from_millis(args.node_grace_ms),
         toleration_seconds: args.toleration_seconds,
@@ -126,15 +157,37 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         history_bytes_max: args.history_size,
         experiments: args.experiments,
         snapshot_after_entries: args.snapshot_after_entries,
-    });
-    outcome.map_err(|error| match error.chain().find_map(|cause| cause.downcast_ref::<OpenError>()) {
+    };
+    master::run_with(config, extras).map_err(|error| match error.chain().find_map(|cause| cause.downcast_ref::<OpenError>()) {
         Some(store) if store.is_damage() => super::Exit::saying(DAMAGED, &error),
         _ => error,
     })
 }
 
-fn cidr(text: &str) -> anyhow::Result<(Ipv4Addr, u8)> {
-    let parsed =
-        text.split_once('/').and_then(|(address, length)| Some((address.parse().ok()?, length.parse().ok().filter(|n| *n <= 32)?)));
-    parsed.with_context(|| format!("{text:?} is no network: write 10.244.0.0/16"))
+/// The address that the other masters know this one by: it stays what it was, whichever routes the machine has today.
+fn advertised(args: &Args) -> anyhow::Result<IpAddr> {
+    let given = args.advertise.or(Some(args.listen.ip()).filter(|address| !address.is_unspecified()));
+    let before = || Some(Part::find(&args.data_dir, Role::Server).ok()??.address);
+    let found = || address::own(&args.join).map(IpAddr::V4);
+    given.or_else(before).or_else(found).context("this machine has no default route, and no address or several: give --advertise")
+}
+
+/// Says what to do next.
+fn tell(part: &Part, invites: bool) -> anyhow::Result<()> {
+    let others =
+        if invites { invitation::text(part)? } else { "trierarch join-token prints how this and other machines become nodes.".to_owned() };
+    // not println!, which ends the process when no one reads
+    let (name, kubeconfig) = (&part.name, part.kubeconfig());
+    Ok(writeln!(
+        std::io::stdout(),
+        "Master {name} serves at {}.\n  export KUBECONFIG={}\n\n{others}",
+        part.servers.join(" "),
+        kubeconfig.display()
+    )?)
+}
+
+fn san(text: &str) -> Result<String, String> {
+    let name = text.to_lowercase();
+    let is_name = trierarch_api::names::dns_subdomain(name.trim_start_matches("*.")).is_empty();
+    if is_name || name.parse::<IpAddr>().is_ok() { Ok(name) } else { Err("write a DNS name or an address, without a port".to_owned()) }
 }

@@ -121,6 +121,13 @@ impl Remote {
         Ok(bytes)
     }
 
+    /// Succeeds if the registry lets us in at all.
+    pub(crate) async fn probe(&self) -> Result<(), Error> {
+        let url = format!("{}/", self.base());
+        let answer = self.send(|http| Ok(http.get(&url).timeout(SMALL_ANSWER_WITHIN))).await?;
+        if answer.status().is_success() { Ok(()) } else { Err(refusal(answer, &url).await) }
+    }
+
     /// A blob from this byte on.
     pub(crate) async fn blob(&self, digest: &Digest, start: u64) -> Result<BlobBody, Error> {
         let range = HeaderValue::try_from(format!("bytes={start}-")).expect("letters, digits, = and - are valid in a header");

@@ -27,7 +27,7 @@ const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
 /// The hardware address of the node's end of every pair, so that pods' neighbour entries never go stale.
 const NODE_MAC: [u8; 6] = [0xee; 6];
 /// The tunnel to nodes that share no link with this one.
-const TUNNEL: &str = "tri-vxlan";
+pub(crate) const TUNNEL: &str = "tri-vxlan";
 const TUNNEL_ID: u32 = 84;
 const TUNNEL_PORT: u16 = 8472;
 /// Outer Ethernet, IP, UDP and VXLAN headers.

@@ -66,7 +66,7 @@ pub fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let header = disaster::restore(&args.file, &args.data_dir, &identity, &mut |done, total| progress.show(done, Some(total)))?;
     drop(progress);
     println!(
-        "Restored revision {} of {} into {}; the next one is {}.\nStart it with\n  trierarch server --data-dir {} --advertise ADDRESS",
+        "Restored revision {} of {} into {}; the next one is {}.\nStart it with\n  trierarch server --data-dir {} --service\nwhich says where the kubeconfig is; trierarch join-token then prints how the other machines join.",
         header.revision,
         jiff::Timestamp::from_millisecond(header.time_unix_ms)?,
         args.data_dir.display(),

@@ -33,13 +33,14 @@ pub enum Action {
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  trierarch raft lab run docs/lab/02-leader-crash.yaml --html crash.html
+  trierarch raft lab run 02-leader-crash.yaml --html crash.html
                                     real masters in network namespaces, and a page to look at
-  trierarch raft lab run docs/lab/02-leader-crash.yaml --simulate --seed 7
+  trierarch raft lab run 02-leader-crash.yaml --simulate --seed 7
                                     the same in the simulator: the same seed gives the same report
 
 The exit code is 0 when all predictions held, 3 when one did not, and 1 when the experiment could not be carried out.
-What an experiment is, and ten of them with what they teach: docs/lab/README.md")]
+What an experiment is, and ten of them with what they teach:
+  https://github.com/trierarch/trierarch/blob/main/docs/lab/README.md")]
 pub struct RunArgs {
     /// The experiment
     pub file: PathBuf,

@@ -27,8 +27,10 @@ Examples:
                                                an experiment: the leader stands still, another one is elected
 
 Without a cluster of trierarch up on this machine, the masters are found through $KUBECONFIG and named by their numbers.
-What each verb needs, and what to do when a quorum is lost for good: docs/how-to/operate-the-store.md
-Faults and timers, for masters that were started with --experiments: docs/how-to/experiment-with-elections.md")]
+What each verb needs, and what to do when a quorum is lost for good:
+  https://github.com/trierarch/trierarch/blob/main/docs/how-to/operate-the-store.md
+Faults and timers, for masters that were started with --experiments:
+  https://github.com/trierarch/trierarch/blob/main/docs/how-to/experiment-with-elections.md")]
 pub struct Args {
     /// Where the cluster is kept
     #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]

@@ -46,7 +46,7 @@ impl Reach {
             return Ok(Self { masters: topology.masters.iter().map(master).collect(), topology: Some(topology), config });
         }
         let none = || format!("no cluster is up in {}, and $KUBECONFIG leads to none: start one with trierarch up", data_dir.display());
-        let config = kubeconfig::load(&kubeconfig::default_paths())?.resolve(None, "trierarch-raft").with_context(none)?.config;
+        let config = crate::machine::kubeconfig(data_dir)?.resolve(None, "trierarch-raft").with_context(none)?.config;
         let client = Client::new(Config { timeout: TIMEOUT, ..config.clone() })?;
         let status: Value = client.get("/raft/v1/status").await.context("no master answers")?;
         let members = status["members"].as_array().into_iter().flatten();

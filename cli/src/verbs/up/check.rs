@@ -60,6 +60,14 @@ pub fn check(topology: &Topology) -> anyhow::Result<()> {
             DISK_FREE_MIN_BYTES >> 20
         );
     }
+    nft()
+}
+
+/// Refuses a machine on which no rules for packets can be made.
+///
+/// # Errors
+/// With what to do about it.
+pub fn nft() -> anyhow::Result<()> {
     match which("nft") {
         Some(nft) => needs::nf_tables(&nft),
         None => bail!("the program nft is missing: install it (Debian: apt-get install nftables)"),

@@ -304,8 +304,7 @@ fn tell(topology: &Topology, kubeconfig: &Path, started: Instant) {
 Next:
 {remember}  export KUBECONFIG=$({program} kubeconfig)
   kubectl get nodes -o wide
-  {program} build -t shop:1 docs/demo/shop && {program} push shop:1
-  kubectl apply -f docs/demo/shop/      see docs/demo/shop/README.md
+  {program} demo                        writes a small application, and says how to deploy it
   {program} raft status
   {program} stop                        keeps everything: up goes on with it
   {program} down                        removes it",
@@ -318,8 +317,7 @@ Next:
         topology.port,
         kubeconfig.display(),
         topology.data_dir.join("log").display(),
-        // the script that builds the program says how it was called itself
-        program = std::env::var("TRIERARCH_CALLED_AS").as_deref().unwrap_or("trierarch"),
+        program = super::program(),
         remember = match topology.data_dir == Path::new(crate::DEFAULT_DATA_DIR) {
             true => String::new(),
             false => format!("  export TRIERARCH_DATA_DIR={}\n", topology.data_dir.display()),

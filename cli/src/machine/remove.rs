@@ -1,0 +1,60 @@
+//! Takes a master or a node off its machine. Every step can be repeated, and the record goes last, so that the next attempt finds what is left.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use trierarch_runtime::{Runtime, RuntimeConfig};
+
+use super::{KUBECONFIG, PID, Part, RECORD, Role, service};
+use crate::cluster::{aside, cgroup, supervisor};
+use crate::verbs::down;
+
+/// How long a process may take to end.
+const END_TIMEOUT: Duration = Duration::from_secs(30);
+/// What each role keeps in its directory. Anything else there is the user's.
+const OF_SERVER: &[&str] = &["store", "member.json", KUBECONFIG];
+const OF_AGENT: &[&str] = &["runtime", "containers", "pods", "logs", "memory", "network"];
+
+/// Ends its process, for good.
+///
+/// # Errors
+/// Of systemd.
+pub async fn stop(part: &Part) -> anyhow::Result<()> {
+    if part.is_service {
+        service::remove(part.role)?;
+    }
+    if let Some(process) = part.process() {
+        process.end(END_TIMEOUT).await;
+    }
+    Ok(())
+}
+
+/// Removes the containers, network, cgroups and files of a part that is stopped.
+///
+/// # Errors
+/// The first thing that stays.
+pub fn wipe(part: &Part) -> anyhow::Result<()> {
+    let directory = &part.data_dir;
+    crate::data_dir::find_for_node(directory)?;
+    if let Some(cgroup_parent) = part.cgroup_parent.clone() {
+        let config = RuntimeConfig { root_dir: directory.join("runtime"), cgroup_parent, sys: trierarch_runtime::sys::linux() };
+        Runtime::new(config).and_then(|runtime| runtime.purge()).context("cannot remove the node's containers")?;
+        cgroup::leave();
+        trierarch_network::remove::node(part.networks.pod_cidr, part.networks.dns_address()).context("cannot remove the node's network")?;
+        let _not_mounted = nix::mount::umount2(&directory.join("memory"), nix::mount::MntFlags::MNT_DETACH);
+    }
+    let own = if part.role == Role::Server { OF_SERVER } else { OF_AGENT };
+    for path in own.iter().chain(&["images", "pki"]).map(|name| directory.join(name)) {
+        supervisor::unmount_below(&path);
+        // a volume may show the user's own files
+        let mounts = aside::mounts_below(&std::fs::read_to_string("/proc/self/mounts")?, &path);
+        if let Some(mount) = mounts.iter().find(|mount| **mount != path) {
+            bail!("cannot unmount {}", mount.display());
+        }
+        down::remove(&path)?;
+    }
+    crate::data_dir::release(directory)?;
+    [PID, RECORD].iter().try_for_each(|name| down::remove(&directory.join(name)))?;
+    let _others_use_it_too = std::fs::remove_dir(directory);
+    Ok(())
+}

@@ -1,0 +1,200 @@
+//! `--service`: the same command as a unit of systemd, which starts at boot and again when it ends.
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use serde_json::Value;
+use trierarch_client::JoinToken;
+use trierarch_controlplane::identity::pki::write_private;
+
+use super::{Part, Role};
+
+const SETTINGS: &str = "/etc/trierarch";
+/// The program of the package, which brings its own units.
+const PACKAGED: &str = "/usr/bin/trierarch";
+/// How long `--service` waits. A master that joins copies the whole store first.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+const LOOK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Whether one of our units has started this process.
+pub fn is_own() -> bool {
+    std::env::var_os("TRIERARCH_SERVICE").is_some()
+}
+
+fn unit(role: Role) -> String {
+    format!("trierarch-{}.service", role.verb())
+}
+
+fn own_unit_file(role: Role) -> PathBuf {
+    Path::new("/etc/systemd/system").join(unit(role))
+}
+
+fn setting(role: Role, extension: &str) -> PathBuf {
+    Path::new(SETTINGS).join(role.verb()).with_extension(extension)
+}
+
+/// Makes this process's command line a service, and waits until the part is ready. `paths` are those that the command line names.
+///
+/// # Errors
+/// With the end of the service's log. A new service that fails is removed again; one that is only slow goes on.
+pub fn install(part: &Part, token: Option<&JoinToken>, paths: &[&Path]) -> anyhow::Result<()> {
+    let role = part.role;
+    ensure!(nix::unistd::geteuid().is_root(), "--service needs root. Try: sudo trierarch {} ...", role.verb());
+    ensure!(
+        Path::new("/run/systemd/system").is_dir(),
+        "this machine runs no systemd: leave --service out, and let its own init run the command"
+    );
+    if let Some(path) = paths.iter().find(|path| path.is_relative()) {
+        bail!("a service starts in another directory: write {} as an absolute path", path.display());
+    }
+    let is_new = !setting(role, "env").exists();
+    let mut options = kept_options(std::env::args_os().skip(2).map(|word| word.to_string_lossy().into_owned()));
+    options.push(format!("--token-file={}", setting(role, "token").display()));
+    write(&setting(role, "env"), &environment(&options)?)?;
+    if let Some(token) = token {
+        write(&setting(role, "token"), &format!("{token}\n"))?;
+    }
+    provide_unit(role)?;
+    let since = format!("--since=@{}", jiff::Timestamp::now().as_second());
+    systemctl(&["enable", &unit(role)])?;
+    systemctl(&["restart", &unit(role)])?;
+    eprintln!("Waiting for {} ...", unit(role));
+    let outcome = crate::verbs::block_on(async { Ok(tokio::time::timeout(START_TIMEOUT, until_ready(part)).await) })?;
+    let log = || output("journalctl", &["--unit", &unit(role), &since, "--lines=10", "--output=cat"]).unwrap_or_default();
+    match outcome {
+        Ok(Ok(())) => {
+            // a master whose disk is missing one day must not begin a second cluster
+            options.retain(|option| option != "--init");
+            write(&setting(role, "env"), &environment(&options)?)
+        }
+        Ok(Err(error)) => {
+            if is_new {
+                remove(role)?;
+            }
+            bail!("{error:#}:\n{}", log())
+        }
+        Err(_elapsed) => bail!("{} is not ready after {} s, and goes on trying:\n{}", unit(role), START_TIMEOUT.as_secs(), log()),
+    }
+}
+
+/// Stops the service, and removes what [`install`] wrote.
+///
+/// # Errors
+/// Of systemd or the disk.
+pub fn remove(role: Role) -> anyhow::Result<()> {
+    if !setting(role, "env").exists() {
+        return Ok(());
+    }
+    systemctl(&["disable", "--now", &unit(role)])?;
+    [setting(role, "env"), setting(role, "token"), own_unit_file(role)].iter().try_for_each(|path| crate::verbs::down::remove(path))?;
+    let _the_other_role_stays = std::fs::remove_dir(SETTINGS);
+    systemctl(&["daemon-reload"]).map(drop)
+}
+
+fn provide_unit(role: Role) -> anyhow::Result<()> {
+    let program = std::env::current_exe()?;
+    let path = own_unit_file(role);
+    if program == Path::new(PACKAGED) && Path::new("/usr/lib/systemd/system").join(unit(role)).exists() {
+        return Ok(());
+    }
+    let text = match role {
+        Role::Server => include_str!("../../package/trierarch-server.service"),
+        Role::Agent => include_str!("../../package/trierarch-agent.service"),
+    };
+    let text = text.replace(PACKAGED, &word(&program.to_string_lossy())?.replace('%', "%%"));
+    std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+    systemctl(&["daemon-reload"]).map(drop)
+}
+
+async fn until_ready(part: &Part) -> anyhow::Result<()> {
+    let unit = unit(part.role);
+    let process = || systemctl(&["show", "--property=MainPID", "--value", &unit]);
+    let started = process()?;
+    let mut looks = tokio::time::interval(LOOK_INTERVAL);
+    loop {
+        looks.tick().await;
+        let is_ready = part.process().is_some_and(|process| process.pid.to_string() == started) && is_ready(part).await.unwrap_or(false);
+        ensure!(started != "0" && process()? == started, "{unit} has failed");
+        if is_ready {
+            return Ok(());
+        }
+    }
+}
+
+async fn is_ready(part: &Part) -> anyhow::Result<bool> {
+    let client = part.client().await?;
+    if part.role == Role::Server {
+        // the first leader's controllers make it, and no pod can be made before
+        return Ok(client.get::<Value>("/api/v1/namespaces/default/serviceaccounts/default").await.is_ok());
+    }
+    let node: Value = client.get(&format!("/api/v1/nodes/{}", part.name)).await?;
+    let has = |list: &str, kind: &str, field: &str, value: &str| {
+        node["status"][list].as_array().into_iter().flatten().any(|entry| entry["type"] == kind && entry[field] == value)
+    };
+    Ok(has("conditions", "Ready", "status", "True") && has("addresses", "InternalIP", "address", &part.address.to_string()))
+}
+
+/// A command line without `--service`, and without its token, which every user could read in the list of processes.
+fn kept_options(mut words: impl Iterator<Item = String>) -> Vec<String> {
+    let mut kept = Vec::new();
+    while let Some(word) = words.next() {
+        match word.as_str() {
+            "--service" => {}
+            "--token" | "--token-file" => drop(words.next()),
+            joined if joined.starts_with("--token=") || joined.starts_with("--token-file=") => {}
+            _ => kept.push(word),
+        }
+    }
+    kept
+}
+
+/// `Spec:` systemd.exec, `EnvironmentFile=` (single quotes keep everything); systemd.service, "Command lines" (`$NAME` is split, quotes count).
+fn environment(options: &[String]) -> anyhow::Result<String> {
+    let words: Vec<String> = options.iter().map(|option| word(option)).collect::<anyhow::Result<_>>()?;
+    Ok(format!("OPTIONS='{}'\n", words.join(" ")))
+}
+
+fn word(text: &str) -> anyhow::Result<String> {
+    let is_special = |letter: char| letter.is_control() || "'\"\\\u{fffd}".contains(letter);
+    ensure!(!text.contains(is_special), "a service takes no quotes, backslashes or control characters: {text:?}");
+    Ok(if text.is_empty() || text.contains(' ') { format!("\"{text}\"") } else { text.to_owned() })
+}
+
+fn write(path: &Path, text: &str) -> anyhow::Result<()> {
+    write_private(path, text.as_bytes()).with_context(|| format!("cannot write {}", path.display()))
+}
+
+fn systemctl(words: &[&str]) -> anyhow::Result<String> {
+    output("systemctl", words)
+}
+
+fn output(program: &str, words: &[&str]) -> anyhow::Result<String> {
+    let output = Command::new(program).args(words).output().with_context(|| format!("cannot run {program}"))?;
+    ensure!(output.status.success(), "{program} {}: {}", words.join(" "), String::from_utf8_lossy(&output.stderr).trim());
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(words: &[&str]) -> anyhow::Result<String> {
+        environment(&kept_options(words.iter().map(|word| (*word).to_owned())))
+    }
+
+    #[test]
+    fn a_service_gets_every_option_but_the_token() {
+        let words =
+            ["--service", "--token", "a", "--service-cidr=10.0.0.0/16", "--token=b", "--data-dir", "/my $disk", "--token-file", "c"];
+        assert_eq!(of(&words).unwrap(), "OPTIONS='--service-cidr=10.0.0.0/16 --data-dir \"/my $disk\"'\n");
+    }
+
+    #[test]
+    fn an_option_cannot_become_another_setting() {
+        for name in ["a'", "a\nPATH=b", "a\" --init", "a\\"] {
+            assert!(of(&["--name", name]).is_err(), "{name}");
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! Which registries the command line asks, and with which credentials.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use serde_json::{Value, json};
+use trierarch_client::{Client, Config, kubeconfig};
+use trierarch_images::{Auth, Keychain, Mirror, RegistryOptions};
+
+use crate::machine::{self, Part, Role};
+
+/// How long a master may take to give a token.
+const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Where `trierarch login` keeps credentials, in the form of Docker's `config.json`.
+pub fn logins() -> Option<PathBuf> {
+    Some(folder("XDG_CONFIG_HOME", ".config")?.join("trierarch/auth.json"))
+}
+
+fn folder(variable: &str, at_home: &str) -> Option<PathBuf> {
+    let read = |name| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
+    read(variable).or_else(|| Some(read("HOME")?.join(at_home)))
+}
+
+/// The registry in an image's name, with the credentials of `trierarch login` and `docker login`.
+pub fn named() -> RegistryOptions {
+    let mut keychain = Keychain::empty();
+    for path in [logins(), folder("DOCKER_CONFIG", ".docker").map(|folder| folder.join("config.json"))].into_iter().flatten() {
+        if let Err(error) = keychain.add_file(&path) {
+            eprintln!("The credentials in {} are not used: {:#}", path.display(), anyhow::Error::from(error));
+        }
+    }
+    RegistryOptions { keychain, ..RegistryOptions::default() }
+}
+
+/// The cluster's registry if there is one, then [`named`].
+pub async fn for_pulls(data_dir: &Path) -> RegistryOptions {
+    let is_up = crate::cluster::load(data_dir).ok().flatten().is_some_and(|topology| crate::cluster::supervisor(&topology).is_some());
+    let mut options = named();
+    if is_up || has_own_store(data_dir) {
+        match of_cluster(data_dir).await {
+            Ok(cluster) => options.mirrors = cluster.mirrors,
+            Err(error) => tracing::warn!(error = format!("{error:#}"), "The cluster's registry is not asked"),
+        }
+    }
+    options
+}
+
+/// Whether the user means a cluster that does not share this directory's images, as one of `up` does. `~/.kube/config` alone is no sign of that.
+pub fn has_own_store(data_dir: &Path) -> bool {
+    matches!(crate::cluster::load(data_dir), Ok(None))
+        && (machine::kubeconfig_is_named() || matches!(Part::find(data_dir, Role::Server), Ok(Some(_))))
+}
+
+/// The registry of the cluster of `up` in this directory, or else of [`machine::kubeconfig`], with a token that may push.
+///
+/// # Errors
+/// There is no cluster, or it gives this user no token.
+pub async fn of_cluster(data_dir: &Path) -> anyhow::Result<RegistryOptions> {
+    let (file, server) = match crate::cluster::load(data_dir)? {
+        Some(topology) => (kubeconfig::load(&[topology.kubeconfig()])?, Some(format!("https://127.0.0.1:{}", topology.port))),
+        None => (machine::kubeconfig(data_dir)?, None),
+    };
+    let none = || {
+        format!("no cluster is up in {} to push to: start one with trierarch up, set KUBECONFIG, or name a registry", data_dir.display())
+    };
+    let client = Client::new(Config { timeout: TIMEOUT, ..file.resolve(None, "trierarch-image").with_context(none)?.config })?;
+    let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": {"expirationSeconds": 3600}});
+    let answer: Value = client
+        .create("/api/v1/namespaces/kube-system/serviceaccounts/image-pusher/token", &request)
+        .await
+        .context("the cluster gives no token for pushing")?;
+    let token = answer["status"]["token"].as_str().context("the cluster's answer holds no token")?;
+    let url = server.unwrap_or_else(|| client.current_server());
+    let mirror = Mirror { url, auth: Auth::Bearer(token.to_owned()), ca_pem: file.authority()?.map(String::into_bytes) };
+    Ok(RegistryOptions { mirrors: vec![mirror], mirrors_only: true, ..RegistryOptions::default() })
+}

@@ -1,0 +1,34 @@
+//! `trierarch join-token`: how further machines join.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::machine::{Part, Role, invitation};
+
+/// Arguments of `join-token`.
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    /// Where this machine's master is kept
+    #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
+    pub data_dir: PathBuf,
+    /// Print only the command for nodes, with a new token that expires after this time, such as 1h
+    #[arg(long, value_parser = crate::kubectl::duration::parse)]
+    pub ttl: Option<Duration>,
+}
+
+/// Prints the commands.
+///
+/// # Errors
+/// This machine is no master.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let master = Part::master(&args.data_dir)?;
+    match args.ttl {
+        None => println!("{}", invitation::text(&master)?),
+        Some(Duration::ZERO) => anyhow::bail!("such a token would admit no node: for one that never expires, leave --ttl out"),
+        Some(lifetime) => {
+            let token = super::block_on(invitation::expiring_token(&master, lifetime))?;
+            println!("{} --token {token}", invitation::command(&master, Role::Agent));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,105 @@
+//! `trierarch machines add`: installs the program on other machines and lets them join. OpenSSH does the talking, with the user's own settings.
+
+use std::io::Read;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use anyhow::{Context as _, bail, ensure};
+
+use crate::machine::{Part, Role, invitation};
+
+/// Before each script.
+const AS_ROOT: &str = r#"set -e; PATH=$PATH:/usr/local/bin:/usr/sbin:/sbin; root() { if [ "$(id -u)" = 0 ]; then "$@"; else sudo -n env PATH="$PATH" "$@"; fi; }"#;
+/// Prints the processor, and the program if it is there.
+const LOOK: &str = "root uname -m; command -v trierarch || true";
+/// Takes the program from standard input. It gets its name once it is known to run there.
+const INSTALL: &str = r#"
+    if ! command -v nft >/dev/null || [ ! -d /etc/ssl/certs ]; then
+      if command -v apt-get >/dev/null; then root apt-get update -qq; root apt-get install -y -qq nftables ca-certificates
+      elif command -v dnf >/dev/null; then root dnf install -y -q nftables ca-certificates; fi
+    fi </dev/null
+    new=/usr/local/bin/trierarch.new; trap 'root rm -f $new' EXIT
+    root tee $new >/dev/null; root chmod 755 $new; $new --version; root mv $new /usr/local/bin/trierarch"#;
+
+/// Arguments of `machines`.
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    #[command(subcommand)]
+    pub action: Action,
+}
+
+/// What can be done with other machines.
+#[derive(clap::Subcommand, Debug)]
+pub enum Action {
+    /// Install the program on machines, let them join this master's cluster, and wait until they are ready
+    Add(AddArgs),
+}
+
+/// Arguments of `machines add`.
+#[derive(clap::Args, Debug)]
+pub struct AddArgs {
+    /// Where this machine's master is kept
+    #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
+    pub data_dir: PathBuf,
+    /// The machines as ssh names them; the user there is root, or may sudo without a password
+    #[arg(long, value_name = "[USER@]HOST", num_args = 1.., required = true)]
+    pub ssh: Vec<String>,
+    /// They become masters as well as nodes
+    #[arg(long)]
+    pub master: bool,
+}
+
+/// Adds one machine after the other. One that fails does not keep the others out.
+///
+/// # Errors
+/// Names those that have not joined.
+pub fn run(Args { action: Action::Add(args) }: &Args) -> anyhow::Result<()> {
+    let master = Part::master(&args.data_dir)?;
+    let roles: &[Role] = if args.master { &[Role::Server, Role::Agent] } else { &[Role::Agent] };
+    let mut failed = Vec::new();
+    for host in &args.ssh {
+        if let Err(error) = add(&master, host, roles) {
+            crate::kubectl::output::note(format!("{host}: {error:#}"));
+            failed.push(host.as_str());
+        }
+    }
+    ensure!(failed.is_empty(), "not added: {}; the same command tries again", failed.join(", "));
+    println!("Next: trierarch kubectl get nodes");
+    Ok(())
+}
+
+fn add(master: &Part, host: &str, roles: &[Role]) -> anyhow::Result<()> {
+    let found = ssh(host, LOOK, std::io::empty())?;
+    // a login script may print before us
+    match found.lines().last().unwrap_or_default() {
+        program if program.ends_with("/trierarch") => {}
+        std::env::consts::ARCH => {
+            println!("{host}: installing /usr/local/bin/trierarch");
+            ssh(host, INSTALL, std::fs::File::open("/proc/self/exe")?)?;
+        }
+        other => bail!("its processor is {other}, this program is for {}: install trierarch there first", std::env::consts::ARCH),
+    }
+    for &role in roles {
+        let script = format!("cat | root {} --token-file /dev/stdin", invitation::command(master, role));
+        ssh(host, &script, invitation::token(master, role)?.to_string().as_bytes())?;
+        println!("{host}: ready as a {}", if role == Role::Server { "master" } else { "node" });
+    }
+    Ok(())
+}
+
+/// What a script prints on that machine.
+fn ssh(host: &str, script: &str, mut input: impl Read + Send) -> anyhow::Result<String> {
+    let mut command = Command::new("ssh");
+    command.args(["-T", "-o", "ConnectTimeout=15", "--", host, &format!("sh -c {}", invitation::quoted(&format!("{AS_ROOT}; {script}")))]);
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().context("cannot run ssh (Debian: apt-get install openssh-client)")?;
+    let mut stdin = child.stdin.take().context("ssh takes no input")?;
+    let (sent, output) = std::thread::scope(|scope| {
+        let sending = scope.spawn(move || std::io::copy(&mut input, &mut stdin));
+        let output = child.wait_with_output();
+        (sending.join().is_ok_and(|sent| sent.is_ok()), output)
+    });
+    let output = output?;
+    ensure!(output.status.success() && sent, "{} ({})", String::from_utf8_lossy(&output.stderr).trim(), output.status);
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}

@@ -1,0 +1,61 @@
+//! The machines of the test, as the script `machine` makes them.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context as _, Result, ensure};
+use trierarch_integration::cluster::{fail, succeed};
+use trierarch_integration::wait::until;
+
+use crate::TIMEOUT;
+
+const PLACE: &str = "/var/tmp/trierarch-test/real-machines";
+
+/// The folder that every machine sees as `/media`.
+pub(crate) fn media() -> PathBuf {
+    Path::new(PLACE).join("media")
+}
+
+pub(crate) fn machine(words: &[&str]) -> Command {
+    let mut command = Command::new(crate::package_dir().join("tests/real_machines/machine"));
+    command.args(words).env("place", PLACE);
+    command
+}
+
+/// What a script prints on a machine.
+pub(crate) fn on(number: u8, script: &str) -> Result<String> {
+    succeed(&mut machine(&["on", &number.to_string(), script])).with_context(|| {
+        let log = succeed(&mut machine(&["on", &number.to_string(), "journalctl -u 'trierarch-*' -n 15 -o cat"]));
+        format!("the journal of m{number} ends with\n{}", log.unwrap_or_default())
+    })
+}
+
+/// Waits until a script succeeds there.
+pub(crate) fn soon(number: u8, script: &str) -> Result<String> {
+    Ok(until(script, TIMEOUT, || on(number, script))?.0)
+}
+
+/// Checks that a script fails there, for this reason.
+pub(crate) fn refused(number: u8, script: &str, reason: &str) -> Result<()> {
+    let said = fail(&mut machine(&["on", &number.to_string(), script]))?;
+    ensure!(said.contains(reason), "{script} does not say {reason:?}, but {said}");
+    Ok(())
+}
+
+/// The machines that are on.
+#[derive(Default)]
+pub(crate) struct Lan(BTreeMap<u8, Child>);
+
+impl Lan {
+    pub(crate) fn boot(&mut self, number: u8) -> Result<()> {
+        self.0.insert(number, machine(&["boot", &number.to_string()]).stdin(Stdio::null()).spawn()?);
+        soon(number, "systemctl is-active multi-user.target").map(drop)
+    }
+
+    pub(crate) fn cut_power(&mut self, number: u8) -> Result<()> {
+        succeed(&mut machine(&["off", &number.to_string()]))?;
+        self.0.remove(&number).context("it is off")?.wait()?;
+        Ok(())
+    }
+}

@@ -1,0 +1,288 @@
+//! docs/how-to/several-machines.md, followed on machines with a bare Debian and systemd: from the package to a cluster of three masters and a
+//! node, through the loss of the first machine, until nothing is left but a backup.
+//!
+//! ```text
+//! cargo test --workspace --test real_machines
+//! ```
+//!
+//! Settings: `TRIERARCH_BINARY`; `TRIERARCH_OLDER`, the program of an earlier release: then the upgrade from it is tried instead.
+
+#![allow(clippy::print_stdout, reason = "a test runner talks to people")]
+
+mod lan;
+mod upgrade;
+
+use std::path::PathBuf;
+use std::process::{Command, ExitCode};
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use lan::{Lan, machine, media, on, refused, soon};
+use trierarch_integration::cluster::{binary, succeed};
+use trierarch_integration::load::Load;
+use trierarch_integration::steps::Steps;
+use trierarch_integration::wait::{now, until};
+
+const TIMEOUT: Duration = Duration::from_secs(90);
+const INSIDE: &str = "--inside";
+const INSTALL: &str = "apt-get install -y /media/trierarch.deb";
+/// For kubectl: the demo's pods with their nodes and containers.
+const PODS: &str = "get pods -l app=hello --no-headers \
+    -o 'custom-columns=:.spec.nodeName,:.metadata.uid,:.metadata.deletionTimestamp,:.status.containerStatuses[0].containerID' | tr -s ' '";
+/// Prints everything that a master or a node could leave on a machine.
+const TRACES: &str = r"ip -br link | cut -d@ -f1; ip -4 -br address | tr -s ' ' | cut -d' ' -f3-; ip route; nft list ruleset; ls /var/lib /etc
+    find /sys/fs/cgroup /etc/systemd -name '*trierarch*'; grep trierarch /proc/mounts | cut -d' ' -f2 || true; grep -hs '^tri\|shim' /proc/*/comm || true";
+
+type Step = fn(&mut Lan) -> Result<()>;
+
+const STEPS: &[(&str, Step)] = &[
+    ("the_package_runs_a_cluster_on_one_machine", package),
+    ("the_printed_commands_make_masters_and_nodes", printed_commands),
+    ("wrong_tokens_and_taken_names_are_refused", mistakes),
+    ("machines_are_added_by_ssh", by_ssh),
+    ("images_come_from_any_computer_with_the_right", images),
+    ("the_first_machine_is_lost_and_replaced_under_load", loss),
+    ("a_node_boots_without_the_master_that_it_joined_by", reboot),
+    ("a_new_package_leaves_pods_alone", new_package),
+    ("a_name_that_was_given_away_is_not_used_twice", name_given_away),
+    ("machines_leave_and_nothing_stays", leave),
+    ("a_backup_becomes_a_cluster_on_empty_machines", restore),
+];
+
+fn main() -> Result<ExitCode> {
+    ensure!(nix::unistd::geteuid().is_root(), "this test needs root: it makes network namespaces, mounts and cgroups");
+    let older = std::env::var_os("TRIERARCH_OLDER");
+    if std::env::args().any(|word| word == INSIDE) {
+        succeed(Command::new("mount").args(["-t", "tmpfs", "none", "/run"]))?;
+        succeed(&mut machine(&["lan"]))?;
+        let (mut steps, mut goes_on) = (Steps::chosen(Lan::default(), None), true);
+        for (name, step) in if older.is_some() { upgrade::STEPS } else { STEPS } {
+            steps.step(name, |lan| {
+                ensure!(goes_on, "it builds on the step before");
+                step(lan).inspect_err(|_| goes_on = false)
+            });
+        }
+        return Ok(steps.finish());
+    }
+    succeed(&mut machine(&["clean"]))?;
+    succeed(&mut machine(&["install"]))?;
+    std::fs::create_dir_all(media())?;
+    let package = succeed(Command::new(package_dir().join("package")).arg(binary()?).args(["--fast", "--compress-type=gz"]))?;
+    std::fs::copy(package.trim(), media().join("trierarch.deb"))?;
+    if let Some(older) = older {
+        std::fs::copy(older, media().join("older"))?;
+    }
+    // with these namespaces every machine ends, however the test does
+    let mut inside = Command::new("unshare");
+    let status =
+        inside.args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"]).arg(std::env::current_exe()?).arg(INSIDE).status()?;
+    until("the end of all machines", TIMEOUT, || succeed(&mut machine(&["clean"])))?;
+    Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+fn package_dir() -> PathBuf {
+    // asked when it runs: a target directory may be shared with another checkout
+    std::env::var_os("CARGO_MANIFEST_DIR").map_or_else(|| env!("CARGO_MANIFEST_DIR").into(), PathBuf::from)
+}
+
+/// The command that begins so, of those that a verb has printed.
+fn command<'a>(printed: &'a str, start: &str) -> Result<&'a str> {
+    printed.lines().map(str::trim).find(|line| line.starts_with(start)).with_context(|| format!("no {start:?} in\n{printed}"))
+}
+
+/// A script that runs kubectl on a master.
+fn kubectl(words: &str) -> String {
+    format!("KUBECONFIG=$(trierarch kubeconfig) trierarch kubectl {words}")
+}
+
+/// The demo's pods with their containers, but for those on one node.
+fn pods_beside(node: &str) -> Result<String> {
+    on(2, &kubectl(&format!("{PODS} | grep -v '^{node} '")))
+}
+
+/// Writes the demo and does what it says.
+fn demo(number: u8) -> Result<()> {
+    let printed = on(number, "rm -rf hello; trierarch demo")?;
+    for line in printed.lines().filter(|line| line.starts_with("  trierarch ") && !line.contains("--raw")) {
+        on(number, &format!("export KUBECONFIG=$(trierarch kubeconfig); {line}"))?;
+    }
+    let ask = command(&printed, "trierarch kubectl get --raw")?;
+    soon(number, &format!("KUBECONFIG=$(trierarch kubeconfig) {ask} | grep 'Hello from hello-'")).map(drop)
+}
+
+fn package(lan: &mut Lan) -> Result<()> {
+    for number in 1..=5 {
+        lan.boot(number)?;
+        on(number, &format!("({TRACES}) >bare"))?;
+    }
+    [1, 2, 5].into_iter().try_for_each(|number| on(number, INSTALL).map(drop))?;
+    on(
+        1,
+        "zcat /usr/share/man/man1/trierarch-up.1.gz | grep masters; . /usr/share/bash-completion/completions/trierarch; complete -p trierarch",
+    )?;
+    on(1, "trierarch up --timeout 120")?;
+    demo(1)?;
+    on(1, "trierarch down --images").map(drop)
+}
+
+fn printed_commands(_: &mut Lan) -> Result<()> {
+    let printed = on(1, "trierarch server --init --service --san api.test --pod-cidr 10.200.0.0/16")?;
+    ensure!(printed.contains(&on(1, "trierarch join-token")?), "join-token prints something else than {printed}");
+    on(2, command(&printed, "trierarch server")?)?;
+    for number in [1, 2] {
+        on(number, command(&printed, "trierarch agent")?)?;
+        on(number, "journalctl >seen; cat /proc/[0-9]*/cmdline >>seen || true; ! grep -a 'tri-[sa][a-z]*[.][0-9a-f]' seen")?;
+    }
+    on(1, &format!("{}; trierarch kubectl get node m1 m2", command(&printed, "export KUBECONFIG")?)).map(drop)
+}
+
+fn mistakes(_: &mut Lan) -> Result<()> {
+    let expired = on(1, "trierarch join-token --ttl 1s")?;
+    let printed = on(1, "trierarch join-token")?;
+    let (server, agent) = (command(&printed, "trierarch server")?, command(&printed, "trierarch agent")?);
+    let token = |command: &str| command.rsplit(' ').next().unwrap_or_default().to_owned();
+    refused(5, &agent.replace(&token(agent), &token(server)), "is the masters' secret")?;
+    refused(5, &server.replace(&token(server), &token(agent)), "admits nodes")?;
+    refused(5, &format!("{agent} --name m2"), "the name m2 is taken")?;
+    refused(5, &expired, "has expired")?;
+    on(5, "test ! -e /etc/trierarch; ! systemctl is-active trierarch-agent trierarch-server").map(drop)
+}
+
+fn by_ssh(_: &mut Lan) -> Result<()> {
+    on(
+        1,
+        "ssh-keygen -q -t ed25519 -N '' -f /media/key; mkdir -p .ssh; printf 'IdentityFile /media/key\nStrictHostKeyChecking accept-new\n' >.ssh/config",
+    )?;
+    [3, 4].into_iter().try_for_each(|number| on(number, "install -D /media/key.pub .ssh/authorized_keys").map(drop))?;
+    on(1, "trierarch machines add --master --ssh 10.157.0.3")?;
+    // m5 does not know the key
+    refused(1, "echo 'BatchMode yes' >>.ssh/config; trierarch machines add --ssh 10.157.0.5 root@10.157.0.4", "not added: 10.157.0.5;")?;
+    on(1, &kubectl("get nodes | grep -cw Ready | grep -x 4"))?;
+    on(3, "trierarch raft status | grep -cE 'leader|follower' | grep -x 3")?;
+    demo(1)?;
+    on(1, &kubectl("scale deployment/hello --replicas 8"))?;
+    on(1, &kubectl("rollout status deployment/hello"))?;
+    // one node's port leads to the pods of all
+    soon(5, r"for _ in $(seq 80); do exec 3<>/dev/tcp/10.157.0.4/30080; printf 'GET / HTTP/1.0\r\n\r\n' >&3; grep Hello <&3; done | sort -u | wc -l | grep -x 8").map(drop)
+}
+
+fn images(_: &mut Lan) -> Result<()> {
+    on(1, "trierarch kubeconfig --server api.test >/media/kubeconfig; trierarch kubeconfig --server 10.157.0.2 >/media/by-m2")?;
+    on(
+        1,
+        "set -- {other.test,registry.cluster.local}/hello:2; for name; do trierarch image tag hello:1 $name; done
+        trierarch image export -o /media/image.tar $@",
+    )?;
+    let laptop = "export KUBECONFIG=/media/kubeconfig TRIERARCH_DATA_DIR=$HOME/images";
+    on(5, &format!("{laptop}; trierarch image import /media/image.tar | grep 'masters have them'"))?;
+    for master in 1..=3 {
+        soon(master, "trierarch images -q --data-dir /var/lib/trierarch/server | grep -x other.test/hello:2")?;
+    }
+    on(5, &format!("{laptop}; trierarch pull hello:1; trierarch image tag hello:1 hello:3; trierarch push hello:3"))?;
+    let as_pod = "token=$(trierarch kubectl create token default); sed \"/client-key/d; s/client-certificate-data.*/token: $token/\" $KUBECONFIG >pod";
+    refused(5, &format!("{laptop}; {as_pod}; KUBECONFIG=pod trierarch push hello:3"), "forbidden")?;
+
+    // to a computer that trusts its authority, the cluster is a registry like any other
+    let other = "export SSL_CERT_FILE=$HOME/authority TRIERARCH_DATA_DIR=$HOME/images";
+    let (login, pull) = ("trierarch login https://api.test:6443/ -u me --password-stdin", "trierarch pull api.test:6443/hello:2");
+    on(5, "sed -n 's/.*certificate-authority-data: //p' pod | base64 -d >authority")?;
+    refused(5, &format!("{other}; echo wrong | {login}"), "refuses this name and password")?;
+    on(
+        5,
+        &format!(r"{other}; sed -n 's/.*token: \(.*\)/\1\r/p' pod | {login}; {pull}; stat -c %a .config/trierarch/auth.json | grep -x 600"),
+    )?;
+    refused(5, &format!("{other}; trierarch logout api.test:6443; {pull}"), "401")
+}
+
+fn loss(lan: &mut Lan) -> Result<()> {
+    on(2, "trierarch raft transfer 1")?;
+    let before = pods_beside("m1")?;
+    let began = now();
+    let load = Load::start(&media().join("by-m2"), "loss", 2)?;
+    until("writes", TIMEOUT, || load.everybody_wrote(10, began))?;
+    lan.cut_power(1)?;
+    until("the lost pods on other nodes", TIMEOUT, || {
+        let pods = pods_beside("m1")?;
+        ensure!(pods.matches("://").count() == 8, "{pods}");
+        Ok(())
+    })?;
+    on(5, "KUBECONFIG=/media/kubeconfig trierarch kubectl delete node m1")?;
+    on(2, "trierarch raft remove 1")?;
+    on(5, command(&on(2, "trierarch join-token")?, "trierarch server")?)?;
+    let replaced = now();
+    until("writes", TIMEOUT, || load.everybody_wrote(10, replaced))?;
+    println!("     longest wait for a write {:.0?}; {}", load.longest_gap(began, now()), load.finish()?.judge()?);
+    let after = pods_beside("m1")?;
+    ensure!(before.lines().all(|pod| after.contains(pod)), "pods have moved:\n{before}\n{after}");
+    Ok(())
+}
+
+fn reboot(lan: &mut Lan) -> Result<()> {
+    lan.cut_power(4)?;
+    soon(2, &kubectl("get node m4 | grep NotReady"))?;
+    lan.boot(4)?;
+    soon(2, &kubectl("get node m4 | grep -w Ready"))?;
+    // it has to pull this name
+    on(
+        2,
+        &kubectl(
+            r#"run imported --image other.test/hello:2 --overrides '{"spec": {"nodeName": "m4", "tolerations": [{"operator": "Exists"}]}}'"#,
+        ),
+    )?;
+    soon(2, &kubectl("logs imported | grep Listening")).map(drop)
+}
+
+fn new_package(_: &mut Lan) -> Result<()> {
+    on(2, &kubectl("rollout status deployment/hello"))?;
+    let processes = "systemctl show -p MainPID --value trierarch-server trierarch-agent";
+    let (pods, before) = (pods_beside("m4")?, on(2, processes)?);
+    on(2, "dpkg -i /media/trierarch.deb")?;
+    let after = on(2, processes)?;
+    ensure!(after.split_whitespace().all(|new| before.split_whitespace().all(|old| old != new)), "{before} still run");
+    // only an agent that is at work again starts it
+    soon(2, &kubectl(r#"run later --image hello:1 --overrides '{"spec": {"nodeName": "m2"}}'"#))?;
+    soon(2, &kubectl("logs later | grep Listening"))?;
+    let after = pods_beside("m4")?;
+    ensure!(pods.lines().filter(|pod| pod.starts_with("m2 ") && pod.contains("://")).all(|pod| after.contains(pod)), "{pods}\n{after}");
+    Ok(())
+}
+
+fn name_given_away(_: &mut Lan) -> Result<()> {
+    on(4, "systemctl stop trierarch-agent")?;
+    on(5, &format!("{} --name m4", on(2, "trierarch join-token --ttl 1h")?.trim()))?;
+    on(4, "systemctl start trierarch-agent")?;
+    soon(4, "journalctl -u trierarch-agent | grep 'm4 is taken by the machine at 10.157.0.5'").map(drop)
+}
+
+fn leave(_: &mut Lan) -> Result<()> {
+    on(2, "trierarch raft backup /media/backup; trierarch join-token | grep -o 'tri-server.*' >/media/token")?;
+    on(4, "trierarch leave --force")?;
+    let pod = r#"{"spec": {"nodeName": "m2", "volumes": [{"name": "v", "hostPath": {"path": "/srv"}}],
+        "containers": [{"name": "files", "image": "hello:1", "volumeMounts": [{"name": "v", "mountPath": "/v", "subPath": "own"}]}]}}"#;
+    on(2, &format!("mkdir /srv/own; touch /srv/own/file; {}", kubectl(&format!("run files --image hello:1 --overrides '{pod}'"))))?;
+    soon(2, &kubectl("logs files | grep Listening"))?;
+    // the leader may leave too
+    on(3, "trierarch raft transfer 3; trierarch leave")?;
+    on(5, "trierarch leave")?;
+    ensure!(on(2, &kubectl("get nodes -o name"))? == "node/m2\n", "nodes that have left are listed");
+    on(2, &kubectl("rollout status deployment/hello"))?;
+    refused(2, "trierarch leave", "the last master")?;
+    on(2, "trierarch leave --force; test -e /srv/own/file")?;
+    [2, 5].into_iter().try_for_each(|number| on(number, "apt-get purge -y trierarch; ! command -v trierarch").map(drop))?;
+    (2..=5).try_for_each(|number| soon(number, &format!("({TRACES}) | diff bare -")).map(drop))
+}
+
+fn restore(_: &mut Lan) -> Result<()> {
+    let printed = on(3, "trierarch raft restore /media/backup --data-dir /var/lib/trierarch/server --token-file /media/token")?;
+    on(3, &format!("{} --san api.test --pod-cidr 10.200.0.0/16", command(&printed, "trierarch server")?))?;
+    on(4, &format!("{} --name new", command(&on(3, "trierarch join-token")?, "trierarch agent")?))?;
+    // with the credentials from before; a backup holds no images
+    let before = "export KUBECONFIG=/media/kubeconfig TRIERARCH_DATA_DIR=$HOME/images; sed -i s/api.test/10.157.0.3/ $KUBECONFIG";
+    on(
+        4,
+        &format!(
+            "{before}; trierarch image import --local /media/image.tar; trierarch image tag other.test/hello:2 hello:1; trierarch push hello:1"
+        ),
+    )?;
+    soon(3, &kubectl(&format!("{PODS} | grep -c '^new .*://' | grep -x 8"))).map(drop)
+}

@@ -1,0 +1,79 @@
+//! From an older program to this one machine by machine, and back, under load.
+
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use trierarch_integration::load::Load;
+use trierarch_integration::wait::{now, until};
+
+use crate::lan::{Lan, media, on, soon};
+use crate::{INSTALL, PODS, Step, TIMEOUT};
+
+pub(crate) const STEPS: &[(&str, Step)] = &[
+    ("the_older_program_runs_a_cluster", older_cluster),
+    ("each_machine_is_upgraded", |_| roll("/media/newer")),
+    ("each_machine_goes_back", |_| roll("/media/older")),
+];
+
+/// How long a client of a master that is not restarted may wait for a write.
+const GAP_MAX: Duration = Duration::from_secs(1);
+
+fn kubectl(master: u8, words: &str) -> Result<String> {
+    soon(1, &format!("KUBECONFIG=/media/by-m{master} /media/newer kubectl {words}"))
+}
+
+/// Older programs print no token and write no kubeconfig, so this one makes the cluster's keys. Everything else is the older one's.
+fn older_cluster(lan: &mut Lan) -> Result<()> {
+    for number in 1..=3 {
+        lan.boot(number)?;
+        on(number, INSTALL)?;
+    }
+    on(
+        1,
+        r"cp /usr/bin/trierarch /media/newer; trierarch server --init --service >printed
+        for role in server agent; do grep -o tri-$role.* printed >/media/$role-token; done
+        for n in 1 2 3; do trierarch kubeconfig --server 10.157.0.$n >/media/by-m$n; done
+        systemctl stop trierarch-server; cd /var/lib/trierarch/server; rm -r store images member.json machine.* kubeconfig",
+    )?;
+    let join = "--join https://10.157.0.1:6443 --join https://10.157.0.2:6443";
+    for number in 1..=3 {
+        let start = if number == 1 { "--init" } else { join };
+        on(
+            number,
+            &format!(
+                "install /media/older /usr/bin/trierarch; mkdir -p /etc/trierarch
+            echo OPTIONS={start} --advertise 10.157.0.{number} --token-file /media/server-token >/etc/trierarch/server.env
+            echo OPTIONS={join} --address 10.157.0.{number} --token-file /media/agent-token >/etc/trierarch/agent.env
+            systemctl start trierarch-server trierarch-agent"
+            ),
+        )?;
+        kubectl(number, &format!("get node m{number} | grep -w Ready"))?;
+    }
+    on(1, "export KUBECONFIG=/media/by-m1; /media/newer demo; /media/newer build -t hello:1 hello; /media/newer push hello:1")?;
+    kubectl(1, "apply -f hello")?;
+    kubectl(1, "rollout status deployment/hello").map(drop)
+}
+
+fn roll(program: &str) -> Result<()> {
+    let before = kubectl(1, PODS)?;
+    for number in 1..=3 {
+        let (other, began) = (number % 3 + 1, now());
+        let label = format!("{}-{number}", program.trim_start_matches("/media/"));
+        // the worst case: each machine leads when its turn comes
+        soon(1, &format!("KUBECONFIG=/media/by-m{other} /media/newer raft transfer {number}"))?;
+        let load = Load::start(&media().join(format!("by-m{other}")), &label, 2)?;
+        until("writes", TIMEOUT, || load.everybody_wrote(10, began))?;
+        on(number, &format!("install {program} /usr/bin/trierarch; systemctl restart trierarch-server trierarch-agent"))?;
+        kubectl(number, "get --raw /readyz")?;
+        kubectl(other, &format!(r#"run {label} --image hello:1 --overrides '{{"spec": {{"nodeName": "m{number}"}}}}'"#))?;
+        kubectl(other, &format!("logs {label} | grep Listening"))?;
+        let back = now();
+        until("writes", TIMEOUT, || load.everybody_wrote(10, back))?;
+        let gap = load.longest_gap(began, now());
+        println!("     m{number}: longest wait for a write {gap:.0?}; {}", load.finish()?.judge()?);
+        ensure!(gap < GAP_MAX, "a write has waited for {gap:?}");
+    }
+    let after = kubectl(1, PODS)?;
+    ensure!(after == before, "pods were touched:\n{before}\n{after}");
+    Ok(())
+}

@@ -1,0 +1,42 @@
+//! Whether a registry takes credentials, before they are kept.
+
+use crate::credentials::Auth;
+use crate::error::chain;
+use crate::fetch::Purpose;
+use crate::reference::Reference;
+use crate::remote::{Failure, RegistryOptions, classify, endpoints};
+
+/// Why credentials are not known to be good.
+#[derive(Debug, thiserror::Error)]
+pub enum LoginError {
+    #[error("{0:?} is no registry: write a host, such as docker.io or registry.example.org:5000")]
+    Host(String),
+    #[error("{0} refuses this name and password")]
+    Denied(String),
+    #[error("cannot ask {host}: {reason}")]
+    Ask { host: String, reason: String },
+}
+
+/// Asks a registry with these credentials (`Spec:` distribution-spec, "Determining Support").
+///
+/// # Errors
+/// [`LoginError`]
+pub async fn check_login(host: &str, auth: Auth) -> Result<(), LoginError> {
+    // tokens are given for a repository, which need not exist
+    let name = Reference::parse(&format!("{host}/library/login")).ok().filter(|name| name.host() == host);
+    let name = name.ok_or_else(|| LoginError::Host(host.to_owned()))?;
+    let mut options = RegistryOptions::default();
+    options.keychain.add(host, auth);
+    let mut reason = String::new();
+    for endpoint in endpoints(&name, &options) {
+        reason = match endpoint.connect(&name, Purpose::Pull).await {
+            Err(error) => chain(&error),
+            Ok(remote) => match remote.probe().await {
+                Ok(()) => return Ok(()),
+                Err(error) if classify(&error) == Failure::Denied => return Err(LoginError::Denied(host.to_owned())),
+                Err(error) => chain(&error),
+            },
+        };
+    }
+    Err(LoginError::Ask { host: host.to_owned(), reason })
+}

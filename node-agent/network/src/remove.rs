@@ -1,0 +1,31 @@
+//! Takes everything of a node off its machine's network.
+
+use std::net::Ipv4Addr;
+
+use crate::{Cidr, PodNetworkError, apply, link::Links, netlink::NetlinkError, nft, plan, pod_rules, services};
+
+/// Removes the links of pods, the tunnel, routes to other nodes, the address of DNS and all rules. Needs no record, and can be repeated.
+/// Forwarding stays switched on: other software may have come to rely on it.
+///
+/// # Errors
+/// The first thing that stays.
+pub fn node(cluster_cidr: Cidr, cluster_dns: Ipv4Addr) -> Result<(), PodNetworkError> {
+    links(cluster_cidr, cluster_dns).map_err(PodNetworkError::NodeLinks)?;
+    [pod_rules::TABLE, services::text::TABLE].into_iter().try_for_each(nft::remove_table).map_err(PodNetworkError::Rules)
+}
+
+fn links(cluster_cidr: Cidr, cluster_dns: Ipv4Addr) -> Result<(), NetlinkError> {
+    let mut links = Links::here()?;
+    for link in links.list()? {
+        if link.name == apply::TUNNEL || link.alias.as_deref().and_then(plan::pod_of_alias).is_some() {
+            links.delete(link.index)?;
+        }
+    }
+    let (routes, _none_wanted) = plan::route_changes(&links.our_routes()?, &[], cluster_cidr);
+    routes.iter().try_for_each(|route| links.delete_route(route))?;
+    let dns = (links.index("lo")?, Cidr::host(cluster_dns));
+    if links.addresses()?.contains(&dns) {
+        links.delete_address(dns.0, dns.1)?;
+    }
+    Ok(())
+}
