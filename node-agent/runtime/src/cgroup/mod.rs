@@ -120,10 +120,12 @@ impl Cgroups {
         match self.mode {
             CgroupMode::None => Ok(()),
             CgroupMode::V1 => {
-                let names = self.mounts.iter().filter(|(name, _)| needs(resources, name)).map(|(name, _)| (*name).to_owned()).collect();
+                let needed = || self.mounts.iter().filter(|(name, _)| needs(resources, name));
+                let names = needed().map(|(name, _)| (*name).to_owned()).collect();
                 Cgroup::new_with_specified_controllers(Box::new(self.v1.clone()), &full, Some(names))
-                    .map(drop)
-                    .map_err(|error| failed(&full, error))
+                    .map_err(|error| failed(&full, error))?;
+                // the library only logs a directory that it cannot make: asking again gives the reason
+                needed().try_for_each(|(_, mount)| std::fs::create_dir_all(mount.join(&full))).map_err(|error| failed(&full, error))
             }
             CgroupMode::V2 => unified::make(&self.v2_root(), &full).map(drop).map_err(|error| failed(&full, error)),
         }
