@@ -2,7 +2,6 @@
 
 use jiff::Timestamp;
 
-/// Now.
 pub fn now() -> Timestamp {
     Timestamp::now()
 }

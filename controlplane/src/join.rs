@@ -26,7 +26,6 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// A master's request to join.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Application {
-    /// Its name.
     pub name: String,
     /// Where peers reach it.
     pub peer_address: String,
@@ -43,7 +42,6 @@ pub struct Application {
 /// What it is given.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Admission {
-    /// Its id.
     pub id: NodeId,
     /// The bundle, sealed under the token.
     pub bundle: String,
@@ -68,7 +66,6 @@ impl Application {
 /// What a member remembers about itself, in `member.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Membership {
-    /// Its id.
     pub id: NodeId,
     /// Whether the cluster has taken it in.
     pub joined: bool,

@@ -42,7 +42,6 @@ pub enum Start {
 /// What a master is told.
 #[derive(Clone, Debug)]
 pub struct MasterConfig {
-    /// Its name.
     pub name: String,
     /// Store and keys.
     pub data_dir: PathBuf,

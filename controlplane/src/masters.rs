@@ -18,9 +18,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// Names and addresses of masters.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Listed {
-    /// DNS names.
     pub dns_names: Vec<String>,
-    /// Addresses.
     pub addresses: Vec<IpAddr>,
 }
 

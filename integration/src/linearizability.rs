@@ -101,7 +101,6 @@ pub struct Record {
 /// How much was judged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Judged {
-    /// Objects.
     pub objects: usize,
     /// Calls that were answered.
     pub answered: usize,

@@ -35,7 +35,6 @@ pub struct BackupHeader {
     pub term: Term,
     /// Index of the last entry in it.
     pub index: u64,
-    /// Its revision.
     pub revision: Revision,
     /// When it was taken.
     pub time_unix_ms: i64,

@@ -35,7 +35,6 @@ pub enum Committed {
 /// A member of the group.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Member {
-    /// Its id.
     pub id: NodeId,
     /// Where its peers reach it.
     pub peer_address: String,

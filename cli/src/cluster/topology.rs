@@ -62,9 +62,7 @@ pub struct Topology {
     pub gateway: Ipv4Addr,
     /// Loopback port that leads to the masters.
     pub port: u16,
-    /// The masters.
     pub masters: Vec<Host>,
-    /// The nodes.
     pub nodes: Vec<Host>,
     /// CPUs of each node in thousandths.
     pub node_cpu_millis: u64,
@@ -83,7 +81,6 @@ pub struct Topology {
 pub struct Host {
     /// Its name: `m1`, `n1`.
     pub name: String,
-    /// Its address.
     pub address: Ipv4Addr,
     /// The bridge's end of its link.
     pub link: String,

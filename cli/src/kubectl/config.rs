@@ -22,7 +22,6 @@ const OWNER_ONLY: u32 = 0o600;
 
 /// A client and the namespace it works in.
 pub struct Connection {
-    /// The client.
     pub client: Client,
     /// The namespace of the flags, else of the context, else `default`.
     pub namespace: String,

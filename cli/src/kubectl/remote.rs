@@ -28,9 +28,7 @@ const READ_MAX: usize = 32 * 1024;
 pub struct Ask {
     /// `exec` or `attach`.
     pub verb: &'static str,
-    /// The pod.
     pub pod: String,
-    /// Its namespace.
     pub namespace: String,
     /// The container; empty for the only one.
     pub container: String,

@@ -34,11 +34,9 @@ pub struct Narrow {
 pub enum Wanted {
     /// One object.
     One {
-        /// Its resource.
         resource: Arc<Resource>,
         /// Its namespace; `None` for cluster-scoped ones.
         namespace: Option<String>,
-        /// Its name.
         name: String,
         /// As a file gives it.
         given: Option<Loaded>,
@@ -55,11 +53,9 @@ pub enum Wanted {
 /// An object that was read.
 #[derive(Clone, Debug)]
 pub struct Found {
-    /// Its resource.
     pub resource: Arc<Resource>,
     /// Its namespace; `None` for cluster-scoped ones.
     pub namespace: Option<String>,
-    /// Its name.
     pub name: String,
     /// What the server holds.
     pub object: Value,

@@ -31,7 +31,6 @@ const LOOK_PAUSE: Duration = Duration::from_millis(50);
 /// Where the experiment's cluster is.
 #[derive(Clone, Debug)]
 pub struct Place {
-    /// Its name.
     pub name: String,
     /// Where everything is kept.
     pub data_dir: PathBuf,
@@ -240,7 +239,6 @@ impl Drop for Stage {
 /// What stays when everything is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
-    /// Nothing.
     Nothing,
     /// The masters' logs, which tell what was wrong.
     Logs,

@@ -23,7 +23,6 @@ pub const OBJECTS: &str = "/api/v1/namespaces/default/configmaps";
 
 /// A write, and the name of the object that it was about.
 pub struct Written {
-    /// The write.
     pub write: Write,
     /// The object.
     pub name: String,

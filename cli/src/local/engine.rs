@@ -67,7 +67,6 @@ pub struct Creation {
 
 /// A container that was made and does not run yet. To other commands it looks like one that was left half made, so they wait until it does.
 pub struct Created {
-    /// Its id.
     pub id: String,
     answering: Option<Answering>,
     _lock: File,

@@ -13,7 +13,6 @@ use trierarch_network::{Cidr, HostPort, NetnsRef, Protocol, firewall, surroundin
 
 use super::options::show_port;
 
-/// The bridge.
 const BRIDGE: &str = "tri-run";
 /// What its segment may be: the first that is in nobody's way. Podman and Docker have networks like these, too.
 const NETWORKS: [Ipv4Addr; 5] = [

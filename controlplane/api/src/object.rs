@@ -24,7 +24,6 @@ pub struct ObjectKey {
     pub resource: GroupResource,
     /// Namespace, empty for cluster-scoped kinds.
     pub namespace: String,
-    /// Name.
     pub name: String,
 }
 

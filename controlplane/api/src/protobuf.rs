@@ -15,7 +15,6 @@ use crate::decode::{Unreadable, micro_time, time_text};
 use crate::schema::{Field, Schema, Type, named};
 use crate::status::ApiError;
 
-/// The media type.
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 /// Every body begins with it.
 const MAGIC: &[u8; 4] = b"k8s\0";

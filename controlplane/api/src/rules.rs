@@ -9,7 +9,6 @@ use crate::problem::Problems;
 pub struct RequestFacts {
     /// Authenticated user.
     pub user: String,
-    /// Its groups.
     pub groups: Vec<String>,
     /// When the request came.
     pub now: jiff::Timestamp,

@@ -101,7 +101,6 @@ pub enum Type {
     Duration,
     /// Any JSON.
     Any,
-    /// A list.
     List(Box<Type>),
     /// An object with arbitrary keys.
     Map(Box<Type>),
@@ -143,7 +142,6 @@ impl Reference {
         &self.name
     }
 
-    /// The schema.
     pub fn schema(&self) -> &Arc<Schema> {
         self.cell.get_or_init(|| named(&self.name).unwrap_or_else(|| Arc::new(Schema::open())))
     }

@@ -78,11 +78,9 @@ pub struct ApiError {
     pub message: String,
     /// Name of the object, if it is about one.
     pub name: String,
-    /// Its group.
     pub group: String,
     /// Its plural (or, for `Invalid`, its kind), as upstream fills `details.kind`.
     pub kind: String,
-    /// Its uid.
     pub uid: String,
     /// Every cause.
     pub causes: Vec<Cause>,

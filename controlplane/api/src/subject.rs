@@ -6,7 +6,6 @@ use x509_parser::x509::{AttributeTypeAndValue, X509Name};
 /// A subject that names exactly one user or server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Subject {
-    /// The common name.
     pub common_name: String,
     /// The organizations: a user's groups.
     pub organizations: Vec<String>,

@@ -49,9 +49,7 @@ pub struct Call {
 pub struct Answer {
     /// HTTP status code.
     pub code: u16,
-    /// Headers.
     pub headers: Vec<(String, String)>,
-    /// Body.
     pub body: Body,
 }
 
@@ -150,7 +148,6 @@ impl Answer {
 
 /// A request that passed authentication and authorization.
 pub struct Admitted<'a> {
-    /// The server.
     pub server: &'a Arc<ApiServer>,
     /// The request.
     pub call: &'a Call,

@@ -41,7 +41,6 @@ pub struct DeleteOptions {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Preconditions {
-    /// Its uid.
     pub uid: Option<String>,
     /// Its version.
     pub resource_version: Option<String>,

@@ -22,7 +22,6 @@ pub struct User {
     pub name: String,
     /// Unique id, if the authenticator knows one.
     pub uid: String,
-    /// Groups.
     pub groups: Vec<String>,
     /// Whatever else the authenticator found, such as the pod a token is bound to.
     pub extra: BTreeMap<String, Vec<String>>,

@@ -143,7 +143,6 @@ pub struct Target<'a> {
     pub kind: &'a Arc<Kind>,
     /// Its namespace, empty when cluster-scoped.
     pub namespace: &'a str,
-    /// Its name.
     pub name: &'a str,
     /// Which part may change; `None` is the main resource.
     pub sub: Option<Subresource>,

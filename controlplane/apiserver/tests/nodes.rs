@@ -11,7 +11,6 @@ const PODS: &str = "/api/v1/namespaces/default/pods";
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 
-/// A caller.
 struct Caller {
     client: Client,
     headers: Vec<(String, String)>,

@@ -112,14 +112,12 @@ pub struct Request {
     pub accept: Option<String>,
     /// Further headers.
     pub headers: Vec<(String, String)>,
-    /// The body.
     pub body: Option<Bytes>,
     /// Instead of the client's default; `None` and streaming: no limit.
     pub timeout: Option<Duration>,
 }
 
 impl Request {
-    /// A GET.
     pub fn get(path: impl Into<String>) -> Self {
         Self { path: path.into(), ..Self::default() }
     }
@@ -143,7 +141,6 @@ pub struct Response {
     pub status: http::StatusCode,
     /// Headers (`Warning` among them).
     pub headers: http::HeaderMap,
-    /// Body.
     pub body: Bytes,
 }
 

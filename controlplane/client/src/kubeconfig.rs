@@ -34,7 +34,6 @@ pub struct KubeConfig {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NamedCluster {
-    /// Name.
     pub name: String,
     /// Where and whom to trust.
     pub cluster: Cluster,
@@ -61,7 +60,6 @@ pub struct Cluster {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NamedContext {
-    /// Name.
     pub name: String,
     /// What it combines.
     pub context: Context,
@@ -84,7 +82,6 @@ pub struct Context {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NamedUser {
-    /// Name.
     pub name: String,
     /// Credentials.
     pub user: User,

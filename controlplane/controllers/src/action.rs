@@ -86,7 +86,6 @@ pub enum Action {
         key: ObjectKey,
         /// How the patch is read.
         kind: PatchKind,
-        /// The patch.
         patch: Value,
         /// Below the object.
         subresource: Option<Subresource>,

@@ -20,9 +20,7 @@ const UNKNOWN_PAUSE: Duration = Duration::from_millis(100);
 /// Which kind of write failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// A create.
     Create,
-    /// A delete.
     Delete,
     /// Anything else.
     Write,

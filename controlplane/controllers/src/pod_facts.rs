@@ -58,7 +58,6 @@ pub(crate) enum Availability {
     Available,
     /// Ready, but not for `minReadySeconds` yet: look again after this time.
     In(Duration),
-    /// Not ready.
     NotReady,
 }
 

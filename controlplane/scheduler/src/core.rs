@@ -39,15 +39,9 @@ impl Default for Config {
 #[derive(Clone, Debug)]
 pub enum Effect {
     /// It has a place. [`Core::bound`] reports how it went.
-    Bind {
-        /// The pod.
-        pod: Arc<PodInfo>,
-        /// The node.
-        node: String,
-    },
+    Bind { pod: Arc<PodInfo>, node: String },
     /// It has none.
     Refuse {
-        /// The pod.
         pod: Arc<PodInfo>,
         /// For its condition and its event.
         message: String,
@@ -57,10 +51,7 @@ pub enum Effect {
         victims: Vec<Arc<PodInfo>>,
     },
     /// Gates hold it back: its condition says so.
-    Gate {
-        /// The pod.
-        pod: Arc<PodInfo>,
-    },
+    Gate { pod: Arc<PodInfo> },
 }
 
 /// The scheduler's state.

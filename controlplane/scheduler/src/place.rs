@@ -15,7 +15,6 @@ const SCORED_MIN: usize = 100;
 pub enum Placement {
     /// The index of its row.
     On(usize),
-    /// Nowhere.
     Nowhere(Refused),
 }
 

@@ -33,7 +33,6 @@ pub struct PodInfo {
     pub created: Option<Timestamp>,
     /// `status.nominatedNodeName`.
     pub nominated: Option<String>,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
     /// What it asks for.
     pub request: Resources,
@@ -49,7 +48,6 @@ pub struct PodInfo {
     pub node_required: Option<Vec<NodeTerm>>,
     /// Preferred node affinity.
     pub node_preferred: Vec<(i64, NodeTerm)>,
-    /// Its tolerations.
     pub tolerations: Vec<Toleration>,
     /// Its topology spread constraints.
     pub spread: Vec<Spread>,
@@ -98,18 +96,15 @@ pub struct NodeRequirement {
     pub key: String,
     /// In, NotIn, Exists, DoesNotExist, Gt, Lt.
     pub operator: String,
-    /// Values.
     pub values: Vec<String>,
 }
 
-/// A toleration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Toleration {
     /// Empty: every key.
     pub key: String,
     /// Whether any value will do.
     pub exists: bool,
-    /// The value.
     pub value: String,
     /// Empty: every effect.
     pub effect: String,

@@ -64,7 +64,6 @@ struct Entry {
     place: Place,
 }
 
-/// The queue.
 #[derive(Default)]
 pub struct Queue {
     entries: HashMap<String, Entry>,

@@ -11,12 +11,9 @@ use crate::pod::{HostPort, PodInfo};
 use crate::resources::Resources;
 use crate::topology::{Counts, Index, Sort};
 
-/// A taint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Taint {
-    /// Its key.
     pub key: String,
-    /// Its value.
     pub value: String,
     /// NoSchedule, PreferNoSchedule or NoExecute.
     pub effect: String,
@@ -25,13 +22,10 @@ pub struct Taint {
 /// A node and what runs on it.
 #[derive(Clone, Debug, Default)]
 pub struct NodeRow {
-    /// Its name.
     pub name: String,
     /// Whether the Node object exists; pods may be heard of first.
     pub present: bool,
-    /// Its labels.
     pub labels: BTreeMap<String, String>,
-    /// Its taints.
     pub taints: Vec<Taint>,
     /// `spec.unschedulable`.
     pub unschedulable: bool,
@@ -45,7 +39,6 @@ pub struct NodeRow {
     pub ports: Vec<HostPort>,
     /// Images on it, with their sizes.
     pub images: HashMap<String, i64>,
-    /// Its pods.
     pub pods: Vec<Arc<PodInfo>>,
 }
 

@@ -18,7 +18,6 @@ use trierarch_etcd_facade::messages::watch::*;
 use trierarch_etcd_facade::server;
 use trierarch_etcd_facade::tls::Identity;
 
-/// A client.
 #[derive(Clone)]
 struct Client {
     grpc: Grpc<Channel>,

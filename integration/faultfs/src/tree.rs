@@ -16,7 +16,6 @@ pub(crate) const ROOT: Inode = 1;
 pub(crate) enum Kind {
     /// A regular file.
     File,
-    /// A directory.
     Directory,
 }
 

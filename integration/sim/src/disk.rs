@@ -9,7 +9,6 @@ use parking_lot::Mutex;
 
 use crate::dice::Dice;
 
-/// A disk.
 pub struct Disk {
     state: Mutex<State>,
 }

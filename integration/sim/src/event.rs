@@ -62,7 +62,6 @@ pub enum Event {
 /// The transaction of an applied entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppliedTxn {
-    /// Its id.
     pub id: TxnId,
     /// The term in which alone it may apply.
     pub fence: Option<Term>,
@@ -101,7 +100,6 @@ pub enum Question {
 /// A client's transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// Its id.
     pub id: TxnId,
     /// What it changes: keys and their new values.
     pub changes: Vec<(Bytes, Option<Bytes>)>,

@@ -20,7 +20,6 @@ use crate::trace::Recorder;
 /// When every run begins: 1 January 2030.
 const EPOCH_UNIX_MS: i64 = 1_893_456_000_000;
 
-/// A machine.
 pub struct Machine {
     member: NodeId,
     network: Network,
@@ -41,7 +40,6 @@ impl Machine {
         self.clock_offset_ms.fetch_add(by_ms, Ordering::Relaxed);
     }
 
-    /// Its disk.
     pub fn disk(&self) -> &Disk {
         &self.disk
     }

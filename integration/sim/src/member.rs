@@ -52,12 +52,10 @@ impl Member {
         Self { id, root: root.join(format!("m{id}")), stops: 0, power_cuts: 0, machine, network, recorder, plan, running: None }
     }
 
-    /// Its id.
     pub fn id(&self) -> NodeId {
         self.id
     }
 
-    /// Its machine.
     pub fn machine(&self) -> &Machine {
         &self.machine
     }

@@ -128,7 +128,6 @@ pub enum ExtractError {
     LinkTarget {
         /// The entry.
         name: String,
-        /// Its target.
         target: String,
     },
     /// The file system refused.

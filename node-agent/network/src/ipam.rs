@@ -38,7 +38,6 @@ impl Ipam {
         Ipam { block: block.masked(), owners: BTreeMap::new(), last: None }
     }
 
-    /// The block.
     pub fn block(&self) -> Cidr {
         self.block
     }

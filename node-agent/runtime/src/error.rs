@@ -14,40 +14,28 @@ pub type Result<T> = std::result::Result<T, Error>;
 pub enum Error {
     /// No such sandbox.
     #[error("sandbox {id:?} not found")]
-    SandboxNotFound {
-        /// Its id.
-        id: String,
-    },
+    SandboxNotFound { id: String },
     /// No such container.
     #[error("container {id:?} not found")]
-    ContainerNotFound {
-        /// Its id.
-        id: String,
-    },
+    ContainerNotFound { id: String },
     /// The id is taken.
     #[error("{what} {id:?} already exists")]
     AlreadyExists {
         /// `sandbox` or `container`.
         what: &'static str,
-        /// The id.
         id: String,
     },
     /// The container's state does not allow it.
     #[error("container {id:?} is {state:?}: cannot {action}")]
     WrongState {
-        /// Its id.
         id: String,
-        /// Its state.
         state: ContainerState,
         /// What was asked.
         action: &'static str,
     },
     /// The sandbox is stopped or its shim is gone.
     #[error("sandbox {id:?} is not ready")]
-    SandboxNotReady {
-        /// Its id.
-        id: String,
-    },
+    SandboxNotReady { id: String },
     /// The specification is wrong; nothing was changed.
     #[error("invalid {field}: {reason}")]
     InvalidSpec {

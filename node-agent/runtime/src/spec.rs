@@ -287,7 +287,6 @@ impl Mount {
         self
     }
 
-    /// A tmpfs.
     pub fn tmpfs(destination: impl Into<PathBuf>, size_bytes: Option<u64>) -> Self {
         Mount {
             destination: destination.into(),

@@ -9,7 +9,6 @@ use crate::measure::Measure;
 use crate::span::Span;
 use crate::target::{self, Target};
 
-/// An experiment.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Experiment {

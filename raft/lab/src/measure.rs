@@ -22,7 +22,6 @@ pub enum Measure {
     PreVotes,
     /// Terms in which a member stood and nobody won.
     SplitVotes,
-    /// Votes refused.
     VotesRefused,
     /// Milliseconds until a member took the lead.
     ElectionMs,

@@ -63,7 +63,6 @@ pub struct Run {
 pub struct Standing {
     /// `leader`, `follower`, `candidate`, `learner` or `down`.
     pub role: String,
-    /// Its term.
     pub term: Term,
     /// Index of its last log entry.
     pub last: u64,

@@ -46,7 +46,6 @@ pub struct Part {
     pub to_ms: u64,
     /// `leader`, `follower`, `candidate`, `learner`, `down` or `stopped`.
     pub role: String,
-    /// Its term.
     pub term: Term,
 }
 

@@ -32,7 +32,6 @@ pub struct Known<'a> {
 const PARTS: [&str; 4] = ["leader", "follower", "followers", "everybody"];
 
 impl Target {
-    /// Its words.
     pub fn words(&self) -> Vec<&str> {
         match self {
             Self::One(word) => vec![word],

@@ -16,7 +16,6 @@ use crate::election::majority::is_majority;
 /// A leader in its term.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LeaderTerm {
-    /// Its term.
     pub(crate) term: Term,
     /// Who leads.
     pub(crate) leader: NodeId,

@@ -252,7 +252,6 @@ pub struct TimersInForce {
 pub struct Experiments {
     /// The faults it has, oldest first.
     pub faults: Vec<Fault>,
-    /// Its timers.
     pub timers: TimersInForce,
 }
 
@@ -272,7 +271,6 @@ pub enum Problem {
     Invalid {
         /// JSON path of the field.
         field: &'static str,
-        /// The value.
         value: String,
         /// What is possible.
         why: String,

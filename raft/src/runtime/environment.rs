@@ -80,18 +80,14 @@ pub enum Observation<'a> {
     Appended {
         /// Term of the entry before it, if there is one.
         previous_term: Option<Term>,
-        /// Its term.
         term: Term,
-        /// Its index.
         index: u64,
         /// Its encoded command; empty for entries that hold none.
         command: &'a [u8],
     },
     /// A committed entry was applied.
     Applied {
-        /// Its term.
         term: Term,
-        /// Its index.
         index: u64,
         /// Its encoded command; empty for entries that hold none.
         command: &'a [u8],

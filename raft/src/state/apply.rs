@@ -20,7 +20,6 @@ pub(crate) const OUTCOMES_KEPT: usize = 32_768;
 pub(crate) struct Position {
     /// Term of the leader that proposed it.
     pub(crate) term: Term,
-    /// Its index.
     pub(crate) index: u64,
 }
 

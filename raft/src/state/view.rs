@@ -12,7 +12,6 @@ use crate::command::{Key, Revision};
 
 /// The current (or, in an event, the former) version of a key. Shared through `Arc`, never changed.
 pub struct Record {
-    /// Its key.
     pub key: Key,
     /// The writer's bytes.
     pub value: Bytes,

@@ -15,7 +15,6 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a change of leadership or members may take.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// A master.
 #[derive(Clone, Debug)]
 pub struct Master {
     /// `m1` in a cluster of `up`, otherwise its number.

@@ -83,7 +83,6 @@ pub struct Owned {
     pub api_version: String,
     /// When it last changed something.
     pub time: Option<String>,
-    /// Its fields.
     pub fields: FieldSet,
 }
 

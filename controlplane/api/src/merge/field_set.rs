@@ -32,7 +32,6 @@ pub enum Element {
 /// A value that names an item.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scalar {
-    /// A number.
     Number(Number),
     /// A text.
     String(String),

@@ -68,10 +68,8 @@ pub struct Private {
     /// The pod's node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<Reference>,
-    /// The pod.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pod: Option<Reference>,
-    /// The secret.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<Reference>,
     /// The account.
@@ -85,9 +83,7 @@ pub struct Private {
 /// An object by name and uid.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reference {
-    /// Name.
     pub name: String,
-    /// Uid.
     #[serde(default)]
     pub uid: String,
 }

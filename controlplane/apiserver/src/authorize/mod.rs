@@ -27,7 +27,6 @@ impl Decision {
         matches!(self, Self::Allow(_))
     }
 
-    /// The reason.
     pub fn reason(&self) -> &str {
         match self {
             Self::Allow(reason) | Self::NoOpinion(reason) => reason,

@@ -69,7 +69,6 @@ struct Subject {
 pub struct RoleRef {
     /// `Role` or `ClusterRole`.
     pub kind: String,
-    /// Its name.
     pub name: String,
 }
 

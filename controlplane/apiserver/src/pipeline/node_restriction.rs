@@ -191,7 +191,6 @@ pub fn delete(ctx: &Ctx, kind: &Kind, object: &Object) -> Result<(), ApiError> {
 pub struct TokenAsked<'a> {
     /// The account's namespace.
     pub namespace: &'a str,
-    /// The account.
     pub account: &'a str,
     /// `spec.boundObjectRef`.
     pub bound: &'a Value,

@@ -93,7 +93,6 @@ pub async fn connect(server: &ApiServer, endpoint: &Endpoint) -> Result<AgentStr
 pub struct Located {
     /// `None` while the pod has no node.
     pub endpoint: Option<Endpoint>,
-    /// The container.
     pub container: String,
 }
 

@@ -30,7 +30,6 @@ impl Set {
         self.object.value()
     }
 
-    /// An annotation.
     pub fn annotation(&self, name: &str) -> Option<String> {
         self.value()["metadata"]["annotations"][name].as_str().map(str::to_owned)
     }
@@ -38,9 +37,7 @@ impl Set {
 
 /// A Deployment with everything below it.
 pub struct Rollout {
-    /// The Deployment.
     pub deployment: Arc<Object>,
-    /// Its selector.
     pub selector: LabelSelector,
     /// ReplicaSets that it owns or that it selects and nobody owns, oldest first.
     pub sets: Vec<Set>,

@@ -21,7 +21,6 @@ pub(super) struct StatusFacts {
     pub(super) found: bool,
     /// It is created by this plan, under this name.
     pub(super) created: Option<String>,
-    /// Its revision.
     pub(super) revision: Option<String>,
     /// Another's ReplicaSet has the name that this one needs.
     pub(super) collided: bool,

@@ -23,7 +23,6 @@ pub enum OwnerState {
 
 /// An object that names this one as an owner.
 pub struct Dependent {
-    /// The object.
     pub object: Arc<Object>,
     /// Whether foreground deletion waits for it.
     pub blocks: bool,
@@ -31,9 +30,7 @@ pub struct Dependent {
 
 /// An object with its owners and dependents.
 pub struct Owned {
-    /// The object.
     pub object: Arc<Object>,
-    /// Its owners.
     pub owners: Vec<(OwnerReference, OwnerState)>,
     /// What it owns.
     pub dependents: Vec<Dependent>,

@@ -27,7 +27,6 @@ const SUSPICIOUS_PERCENT: usize = 55;
 
 /// A node and what is known of it.
 pub struct Watched<'a> {
-    /// The node.
     pub node: &'a Object,
     /// Whether it has given no sign of life for the whole grace period.
     pub silent: bool,

@@ -28,7 +28,6 @@ pub enum Flavour {
 }
 
 impl Flavour {
-    /// The resource.
     pub fn resource(self) -> GroupResource {
         match self {
             Self::ReplicaSet => REPLICA_SETS,

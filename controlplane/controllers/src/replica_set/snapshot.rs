@@ -16,7 +16,6 @@ pub struct Replicated {
     pub flavour: Flavour,
     /// The ReplicaSet or ReplicationController.
     pub owner: Arc<Object>,
-    /// Its selector.
     pub selector: LabelSelector,
     /// Pods that it owns or that it selects and nobody owns, in key order.
     pub pods: Vec<Arc<Object>>,

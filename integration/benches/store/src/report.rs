@@ -22,7 +22,6 @@ pub struct Line {
 /// What making the objects brought, by system.
 #[derive(Clone, Debug)]
 pub struct Filled {
-    /// The system.
     pub system: &'static str,
     /// Objects made per second.
     pub per_second: f64,

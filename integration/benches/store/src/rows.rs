@@ -9,7 +9,6 @@ const CONNECTIONS_MAX: usize = 16;
 /// Which member is asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asked {
-    /// The leader.
     Leader,
     /// One that does not lead.
     Follower,

@@ -31,7 +31,6 @@ pub enum Speech {
 /// Where a member takes clients, and how.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// Its address.
     pub address: SocketAddr,
     /// How to speak to it.
     pub speech: Speech,

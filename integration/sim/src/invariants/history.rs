@@ -12,7 +12,6 @@ use crate::event::{AppliedTxn, Change, Event, digest_of_state};
 /// A committed entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
-    /// Its term.
     pub term: Term,
     /// Digest of its command.
     pub digest: u64,
@@ -63,7 +62,6 @@ pub struct History {
 /// The end of a history that the group has gone on without.
 #[derive(Clone, Debug)]
 pub struct Lost {
-    /// Its entries.
     pub entries: BTreeMap<u64, Entry>,
     /// The revision before it.
     after: Revision,

@@ -3,7 +3,6 @@
 use crate::report::Chapter;
 use crate::target::name;
 
-/// A line.
 pub(super) struct Line {
     /// When.
     pub(super) at_ms: u64,

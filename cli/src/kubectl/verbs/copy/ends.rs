@@ -17,7 +17,6 @@ pub enum End {
     There {
         /// The pod's namespace, if it is said.
         namespace: Option<String>,
-        /// The pod.
         pod: String,
         /// The path in it.
         path: String,

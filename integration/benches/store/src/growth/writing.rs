@@ -27,7 +27,6 @@ pub struct Writing {
 pub struct Writes {
     /// How many were acknowledged.
     pub acknowledged: u64,
-    /// Per second.
     pub per_second: f64,
     /// Milliseconds.
     pub p50_ms: f64,
