@@ -125,7 +125,9 @@ impl Cgroups {
                 Cgroup::new_with_specified_controllers(Box::new(self.v1.clone()), &full, Some(names))
                     .map_err(|error| failed(&full, error))?;
                 // the library only logs a directory that it cannot make: asking again gives the reason
-                needed().try_for_each(|(_, mount)| std::fs::create_dir_all(mount.join(&full))).map_err(|error| failed(&full, error))
+                needed()
+                    .try_for_each(|(_, mount)| std::fs::create_dir_all(mount.join(full.trim_start_matches('/'))))
+                    .map_err(|error| failed(&full, error))
             }
             CgroupMode::V2 => unified::make(&self.v2_root(), &full).map(drop).map_err(|error| failed(&full, error)),
         }
