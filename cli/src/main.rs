@@ -111,6 +111,10 @@ enum Verb {
     Machines(verbs::machines::Args),
     /// Take this machine out of its cluster, and remove what it kept
     Leave(verbs::leave::Args),
+    /// Check this machine and its cluster, and say how to cure what fails
+    Health(verbs::health::Args),
+    /// Pack logs, state and figures, without secrets, for a report
+    Support(verbs::support::Args),
     /// Write the manual pages
     #[command(hide = true)]
     Man { directory: std::path::PathBuf },
@@ -204,6 +208,8 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::JoinToken(args) => verbs::join_token::run(&args),
         Verb::Machines(args) => verbs::machines::run(&args),
         Verb::Leave(args) => verbs::leave::run(&args),
+        Verb::Health(args) => verbs::health::run(&args),
+        Verb::Support(args) => verbs::support::run(&args),
         Verb::Login(args) => verbs::login::login(&args),
         Verb::Logout(registry) => verbs::login::logout(&registry),
         Verb::Demo(args) => verbs::demo::run(&args),

@@ -62,7 +62,7 @@ pub fn install(part: &Part, token: Option<&JoinToken>, paths: &[&Path]) -> anyho
     systemctl(&["restart", &unit(role)])?;
     eprintln!("Waiting for {} ...", unit(role));
     let outcome = crate::verbs::block_on(async { Ok(tokio::time::timeout(START_TIMEOUT, until_ready(part)).await) })?;
-    let log = || output("journalctl", &["--unit", &unit(role), &since, "--lines=10", "--output=cat"]).unwrap_or_default();
+    let log = || log(role, &[&since, "--lines=10"]).unwrap_or_default();
     match outcome {
         Ok(Ok(())) => {
             // a master whose disk is missing one day must not begin a second cluster
@@ -91,6 +91,14 @@ pub fn remove(role: Role) -> anyhow::Result<()> {
     [setting(role, "env"), setting(role, "token"), own_unit_file(role)].iter().try_for_each(|path| crate::verbs::down::remove(path))?;
     let _the_other_role_stays = std::fs::remove_dir(SETTINGS);
     systemctl(&["daemon-reload"]).map(drop)
+}
+
+/// What the service has logged, as far as these options of `journalctl` select it.
+///
+/// # Errors
+/// There is no journal.
+pub fn log(role: Role, selection: &[&str]) -> anyhow::Result<String> {
+    output("journalctl", &[&["--unit", &unit(role), "--output=cat"], selection].concat())
 }
 
 fn provide_unit(role: Role) -> anyhow::Result<()> {

@@ -4,6 +4,7 @@ pub mod agent;
 pub mod containers;
 pub mod demo;
 pub mod down;
+pub mod health;
 pub mod image;
 pub mod join_token;
 pub mod kubeconfig;
@@ -17,6 +18,7 @@ pub mod run;
 pub mod server;
 pub mod stop;
 pub mod supervise;
+pub mod support;
 pub mod up;
 
 /// The end of a command that is neither success nor an ordinary failure.

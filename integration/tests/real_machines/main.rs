@@ -41,6 +41,7 @@ const STEPS: &[(&str, Step)] = &[
     ("wrong_tokens_and_taken_names_are_refused", mistakes),
     ("machines_are_added_by_ssh", by_ssh),
     ("images_come_from_any_computer_with_the_right", images),
+    ("health_names_cures_and_support_packs_no_secret", health),
     ("the_first_machine_is_lost_and_replaced_under_load", loss),
     ("a_node_boots_without_the_master_that_it_joined_by", reboot),
     ("a_new_package_leaves_pods_alone", new_package),
@@ -194,6 +195,24 @@ fn images(_: &mut Lan) -> Result<()> {
     refused(5, &format!("{other}; trierarch logout api.test:6443; {pull}"), "401")
 }
 
+fn health(_: &mut Lan) -> Result<()> {
+    soon(1, "trierarch health | grep -cE '^ok +(master|node)' | grep -x 7")?;
+    on(4, "trierarch health | grep -E '^ok +node m4'")?;
+    refused(
+        4,
+        "trap 'echo 1 >$file' EXIT; file=/proc/sys/net/ipv4/ip_forward; echo 0 >$file; trierarch health >&2",
+        "sysctl net.ipv4.ip_forward=1",
+    )?;
+    on(1, &kubectl("run careless --image hello:1 --env PASSWORD=hunter2 --annotations password=hunter2"))?;
+    on(
+        1,
+        "trierarch support; tar xf trierarch-support.tar.gz; cd trierarch-support
+        grep careless pods; grep 'Serving the API' log/server.log; grep leader master-3/status.json; grep EOF master-2/metrics
+        ! grep -rE 'hunter2|PRIVATE KEY|tri-server[.]|^not available' .",
+    )
+    .map(drop)
+}
+
 fn loss(lan: &mut Lan) -> Result<()> {
     on(2, "trierarch raft transfer 1")?;
     let before = pods_beside("m1")?;
@@ -206,6 +225,7 @@ fn loss(lan: &mut Lan) -> Result<()> {
         ensure!(pods.matches("://").count() == 8, "{pods}");
         Ok(())
     })?;
+    on(2, "if trierarch health >said; then exit 1; fi; grep 'trierarch raft remove 1' said; grep 'kubectl delete node m1' said")?;
     on(5, "KUBECONFIG=/media/kubeconfig trierarch kubectl delete node m1")?;
     on(2, "trierarch raft remove 1")?;
     on(5, command(&on(2, "trierarch join-token")?, "trierarch server")?)?;
@@ -284,5 +304,7 @@ fn restore(_: &mut Lan) -> Result<()> {
             "{before}; trierarch image import --local /media/image.tar; trierarch image tag other.test/hello:2 hello:1; trierarch push hello:1"
         ),
     )?;
+    // while most nodes are silent, no pod is evicted
+    on(3, &kubectl("delete node m2 m3 m4"))?;
     soon(3, &kubectl(&format!("{PODS} | grep -c '^new .*://' | grep -x 8"))).map(drop)
 }

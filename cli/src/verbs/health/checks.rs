@@ -1,0 +1,162 @@
+//! What is wrong, or soon will be, and what to do about it. Pure: `gather.rs` finds the facts.
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+/// A limit is told from this share on. Nodes evict pods when 90 % of their disk are used.
+const NEAR_PERCENT: u64 = 85;
+/// A node that is ready has renewed its Lease within seconds, so a time further away than this is its clock's.
+const SKEW_SECONDS_MAX: i64 = 30;
+
+/// One thing that was looked at.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Check {
+    pub subject: String,
+    pub outcome: Outcome,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+pub enum Outcome {
+    Good,
+    /// It works, for now.
+    Warning {
+        problem: String,
+        cure: String,
+    },
+    Failure {
+        problem: String,
+        cure: String,
+    },
+}
+
+impl Outcome {
+    pub fn failure(problem: impl Into<String>, cure: impl Into<String>) -> Self {
+        Self::Failure { problem: problem.into(), cure: cure.into() }
+    }
+
+    pub fn of(self, subject: impl Into<String>) -> Check {
+        Check { subject: subject.into(), outcome: self }
+    }
+}
+
+impl std::fmt::Display for Check {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (word, problem, cure) = match &self.outcome {
+            Outcome::Good => return write!(f, "ok       {}", self.subject),
+            Outcome::Warning { problem, cure } => ("warning", problem, cure),
+            Outcome::Failure { problem, cure } => ("FAILED", problem, cure),
+        };
+        // a node writes the texts of its conditions
+        write!(f, "{word:8} {}: {}\n         -> {cure}", self.subject, problem.replace(char::is_control, " "))
+    }
+}
+
+/// Something of which there is only so much. `most` is 0 where there is no limit, as for the inodes of btrfs.
+pub fn limit(used: u64, most: u64, cure: &str) -> Outcome {
+    let Some(percent) = used.saturating_mul(100).checked_div(most) else { return Outcome::Good };
+    let (problem, cure) = (format!("{percent} % are used"), cure.to_owned());
+    match percent {
+        ..NEAR_PERCENT => Outcome::Good,
+        NEAR_PERCENT..99 => Outcome::Warning { problem, cure },
+        _ => Outcome::Failure { problem, cure },
+    }
+}
+
+/// A master, by its `/raft/v1/status` or why it gave none.
+pub fn master(name: &str, status: Result<&Value, String>) -> Outcome {
+    let status = match status {
+        Ok(status) => status,
+        Err(why) => {
+            return Outcome::failure(
+                why,
+                format!("start it; if it is lost for good: trierarch raft remove {name}, and let another one join"),
+            );
+        }
+    };
+    let refused = status["refused"].as_object().and_then(|peers| peers.values().next()).unwrap_or(&Value::Null);
+    let problems = [
+        (&status["no_quorum"], "start the missing masters; if most are lost for good: trierarch raft recover"),
+        (&status["read_only"], "make room on its disk, or upgrade it if the others are newer"),
+        (refused, "trierarch raft status names that master: replace it"),
+        (&status["abstains"], "wait until it has caught up; start the missing masters"),
+    ];
+    problems.iter().find_map(|(why, cure)| Some(Outcome::failure(why.as_str()?, *cure))).unwrap_or(Outcome::Good)
+}
+
+/// Whether so many masters stand the loss of one.
+pub fn redundancy(masters: usize) -> Outcome {
+    if masters >= 3 {
+        return Outcome::Good;
+    }
+    Outcome::Warning {
+        problem: format!("with {masters}, the loss of one stops the API"),
+        cure: "let three join: trierarch join-token".to_owned(),
+    }
+}
+
+/// A node, by its Node and its Lease.
+pub fn node(node: &Value, lease: &Value, now: Timestamp) -> Outcome {
+    let conditions = || node["status"]["conditions"].as_array().into_iter().flatten();
+    let message = |condition: &Value| condition["message"].as_str().unwrap_or("it has not reported yet").to_owned();
+    let ready = conditions().find(|condition| condition["type"] == "Ready").unwrap_or(&Value::Null);
+    if ready["status"] != "True" {
+        let name = node["metadata"]["name"].as_str().unwrap_or_default();
+        return Outcome::failure(message(ready), format!("run trierarch health there; if it is lost for good: kubectl delete node {name}"));
+    }
+    let presses =
+        |condition: &&Value| condition["status"] == "True" && condition["type"].as_str().is_some_and(|kind| kind.ends_with("Pressure"));
+    if let Some(pressure) = conditions().find(presses) {
+        return Outcome::failure(message(pressure), "make room there, or add a node");
+    }
+    let renewed = lease["spec"]["renewTime"].as_str().and_then(|time| time.parse::<Timestamp>().ok());
+    match renewed.map(|renewed| renewed.duration_since(now).as_secs()) {
+        Some(skew) if skew.abs() > SKEW_SECONDS_MAX => Outcome::Warning {
+            problem: format!("its clock differs from this machine's by {skew:+} s"),
+            cure: "certificates and tokens depend on it: timedatectl set-ntp true, on both".to_owned(),
+        },
+        _ => Outcome::Good,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn shown(outcome: Outcome) -> String {
+        outcome.of("x").to_string().lines().next().unwrap().to_owned()
+    }
+
+    #[test]
+    fn a_limit_is_told_before_it_is_reached() {
+        for (used, most, expected) in
+            [(84, 100, "ok       x"), (85, 100, "warning  x: 85 % are used"), (7, 7, "FAILED   x: 100 % are used"), (5, 0, "ok       x")]
+        {
+            assert_eq!(shown(limit(used, most, "")), expected);
+        }
+    }
+
+    #[test]
+    fn a_master_is_judged_by_what_it_says() {
+        assert_eq!(master("1", Ok(&json!({"no_quorum": null, "refused": {}}))), Outcome::Good);
+        for status in
+            [json!({"no_quorum": "why"}), json!({"read_only": "why"}), json!({"refused": {"2": "why"}}), json!({"abstains": "why"})]
+        {
+            assert_eq!(shown(master("1", Ok(&status))), "FAILED   x: why");
+        }
+    }
+
+    #[test]
+    fn a_node_is_judged_by_its_conditions_and_its_clock() {
+        let judged = |ready: &str, pressure: &str, renewed: &str| {
+            let conditions = json!([{"type": "DiskPressure", "status": pressure, "message": "full\u{1b}[2J"}, {"type": "Ready", "status": ready, "message": "silent"}]);
+            let lease = json!({"spec": {"renewTime": format!("1970-01-01T{renewed}Z")}});
+            shown(node(&json!({"status": {"conditions": conditions}}), &lease, Timestamp::UNIX_EPOCH))
+        };
+        assert_eq!(judged("True", "False", "00:00:01"), "ok       x");
+        assert_eq!(judged("Unknown", "Unknown", "01:00:00"), "FAILED   x: silent");
+        assert_eq!(judged("True", "True", "00:00:00"), "FAILED   x: full [2J");
+        assert_eq!(judged("True", "False", "00:02:00"), "warning  x: its clock differs from this machine's by +120 s");
+    }
+}

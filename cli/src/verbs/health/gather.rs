@@ -1,0 +1,141 @@
+//! Finds the facts of this machine and of its cluster. What cannot be found is a failed check, and keeps no other from running.
+
+use std::collections::BTreeMap;
+use std::net::UdpSocket;
+use std::path::Path;
+use std::time::Duration;
+
+use serde_json::Value;
+use trierarch_client::Client;
+
+use super::checks::{self, Check, Outcome};
+use crate::machine::{Part, Role};
+use crate::verbs::raft::reach::Reach;
+
+const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Every check that can be made from here.
+pub async fn all(data_dir: &Path) -> Vec<Check> {
+    let (mut checks, mut node) = (Vec::new(), None);
+    for role in [Role::Server, Role::Agent] {
+        match Part::find(data_dir, role) {
+            Ok(None) => {}
+            Ok(Some(part)) => {
+                checks.extend(of_part(&part));
+                node = Some(part).filter(|_| role == Role::Agent);
+            }
+            Err(error) => checks.push(Outcome::failure(format!("{error:#}"), "run this as root").of(role.verb())),
+        }
+    }
+    if matches!(crate::cluster::load(data_dir), Ok(Some(_))) {
+        checks.extend(disk(data_dir));
+    }
+    let asked = match (Reach::find(data_dir).await, node) {
+        (Ok(reach), _) => cluster(&reach, &mut checks).await,
+        (Err(_no_administrator), Some(node)) => own_node(&node).await.map(|check| checks.push(check)),
+        (Err(error), None) => Err(error),
+    };
+    if let Err(error) = asked {
+        checks.push(Outcome::failure(format!("{error:#}"), "start the masters, and let TCP 6443 and 6444 through to them").of("API"));
+    }
+    checks
+}
+
+fn of_part(part: &Part) -> Vec<Check> {
+    let verb = part.role.verb();
+    let mut checks = disk(&part.data_dir);
+    match part.process() {
+        Some(process) => {
+            checks.push(Outcome::Good.of(format!("trierarch {verb}")));
+            checks.extend(open_files(process.pid).map(|outcome| outcome.of(format!("open files of trierarch {verb}"))));
+        }
+        None => {
+            let cure = if part.is_service {
+                format!("systemctl start trierarch-{verb}; journalctl -u trierarch-{verb} says why it ends")
+            } else {
+                "start it again".to_owned()
+            };
+            checks.push(Outcome::failure("it does not run", cure).of(format!("trierarch {verb}")));
+        }
+    }
+    if UdpSocket::bind((part.address, 0)).is_err() {
+        let cure = match part.role {
+            Role::Server => "unless it is forwarded here: give it back, or trierarch leave --force and join again",
+            Role::Agent => "restart trierarch agent, without --address or with the new one",
+        };
+        checks.push(
+            Outcome::Warning { problem: "this machine does not have it".to_owned(), cure: cure.to_owned() }
+                .of(format!("address {}", part.address)),
+        );
+    }
+    if part.role == Role::Agent {
+        let kernel = crate::verbs::up::check::nft().and_then(|()| crate::cluster::cgroup::check());
+        checks.push(
+            kernel
+                .map_or_else(|error| Outcome::failure("pods cannot run", format!("{error:#}")), |()| Outcome::Good)
+                .of("nftables and cgroups"),
+        );
+        let forwards = number("/proc/sys/net/ipv4/ip_forward") == Some(1);
+        checks.push(
+            if forwards { Outcome::Good } else { Outcome::failure("pods reach nothing", "sysctl net.ipv4.ip_forward=1") }.of("forwarding"),
+        );
+    }
+    checks
+}
+
+fn disk(directory: &Path) -> Vec<Check> {
+    let subject = |what: &str| format!("{what} of {}", directory.display());
+    let disk = match nix::sys::statvfs::statvfs(directory) {
+        Ok(disk) => disk,
+        Err(error) => return vec![Outcome::failure(error.to_string(), "mount it").of(subject("disk"))],
+    };
+    let used = disk.blocks().saturating_sub(disk.blocks_free());
+    vec![
+        checks::limit(used, used + disk.blocks_available(), "make room: nodes evict pods and masters refuse writes when it runs out")
+            .of(subject("disk")),
+        checks::limit(disk.files().saturating_sub(disk.files_free()), disk.files(), "remove small files: du --inodes finds them")
+            .of(subject("inodes")),
+    ]
+}
+
+fn open_files(pid: i32) -> Option<Outcome> {
+    let limits = std::fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
+    let most = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?.split_whitespace().next()?.parse().ok()?;
+    let used = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count() as u64;
+    Some(checks::limit(used, most, "raise LimitNOFILE of its unit, or ulimit -n"))
+}
+
+fn number(path: &str) -> Option<u64> {
+    std::fs::read_to_string(path).ok()?.trim().parse().ok()
+}
+
+async fn cluster(reach: &Reach, checks: &mut Vec<Check>) -> anyhow::Result<()> {
+    let statuses = futures::future::join_all(reach.masters.iter().map(|master| reach.status(master))).await;
+    let mut good: Option<Client> = None;
+    for (master, status) in reach.masters.iter().zip(&statuses) {
+        let outcome = checks::master(&master.name, status.as_ref().map_err(ToString::to_string));
+        if outcome == Outcome::Good && good.is_none() {
+            good = Some(reach.client(master, TIMEOUT)?);
+        }
+        checks.push(outcome.of(format!("master {} at {}", master.name, master.address)));
+    }
+    checks.push(checks::redundancy(reach.masters.len()).of("number of masters"));
+    let Some(client) = good else { return Ok(()) };
+    let (nodes, leases): (Value, Value) = (client.get("/api/v1/nodes").await?, client.get(LEASES).await?);
+    let (leases, now) = (by_name(&leases), jiff::Timestamp::now());
+    for (name, node) in by_name(&nodes) {
+        checks.push(checks::node(node, leases.get(name).unwrap_or(&&Value::Null), now).of(format!("node {name}")));
+    }
+    Ok(())
+}
+
+fn by_name(list: &Value) -> BTreeMap<&str, &Value> {
+    list["items"].as_array().into_iter().flatten().filter_map(|object| Some((object["metadata"]["name"].as_str()?, object))).collect()
+}
+
+/// A node may read only itself.
+async fn own_node(part: &Part) -> anyhow::Result<Check> {
+    let node = part.client().await?.get(&format!("/api/v1/nodes/{}", part.name)).await?;
+    Ok(checks::node(&node, &Value::Null, jiff::Timestamp::now()).of(format!("node {}", part.name)))
+}

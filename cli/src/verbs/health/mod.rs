@@ -1,0 +1,29 @@
+//! `trierarch health`: each check of this machine and its cluster, and the cure of those that fail.
+
+mod checks;
+pub mod gather;
+
+use std::path::PathBuf;
+
+use self::checks::Outcome;
+
+/// Arguments of `health`.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "The exit code is 1 when a check fails. Warnings do not count.")]
+pub struct Args {
+    /// Where this machine's master, node or cluster is kept
+    #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
+    pub data_dir: PathBuf,
+}
+
+/// Prints the checks.
+///
+/// # Errors
+/// One of them fails.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let checks = super::block_on(async { Ok(gather::all(&std::path::absolute(&args.data_dir)?).await) })?;
+    for check in &checks {
+        println!("{check}");
+    }
+    super::Exit::with(checks.iter().any(|check| matches!(check.outcome, Outcome::Failure { .. })).into())
+}
