@@ -22,6 +22,7 @@ mod columns;
 mod config;
 mod core;
 mod damage;
+mod db_headers;
 mod format;
 mod keys;
 mod open;

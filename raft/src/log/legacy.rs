@@ -25,6 +25,7 @@ const JOURNAL: &str = "entries";
 /// # Errors
 /// The directory is locked, not writable or damaged; the text says what to do.
 pub(super) fn open(path: &Path, makes_room: bool) -> Result<Files, String> {
+    crate::db_headers::check(path)?;
     let options = options();
     let is_new = !path.join("CURRENT").exists();
     let on_disk = if is_new { Vec::new() } else { DB::list_cf(&options, path).map_err(|error| open_failure(&error))? };

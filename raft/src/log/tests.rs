@@ -339,3 +339,39 @@ async fn only_so_many_volatile_entries_wait_for_the_disk() {
     assert_eq!(bound(Durability::Disk, 1), Durability::Disk);
     assert_eq!(bound(Durability::Memory, most), Durability::Memory);
 }
+
+fn copy_directory(from: &Path, to: &Path) {
+    std::fs::create_dir_all(to).unwrap();
+    for entry in std::fs::read_dir(from).unwrap().map(Result::unwrap) {
+        if entry.path().is_dir() {
+            copy_directory(&entry.path(), &to.join(entry.file_name()));
+        } else {
+            std::fs::copy(entry.path(), to.join(entry.file_name())).unwrap();
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_flipped_bit_anywhere_in_manifest_or_wal_is_told_as_damage() {
+    let whole = TempDir::new().unwrap();
+    // each opening moves the last vote to a table, which the manifest names
+    for term in 1..=3 {
+        let mut log = LogStore::open(whole.path(), &Environment::default(), None).unwrap();
+        log.save_vote(&Vote::new(term, 1)).await.unwrap();
+    }
+    let names = std::fs::read_dir(whole.path()).unwrap().map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    let names: Vec<String> = names.filter(|name| name.starts_with("MANIFEST") || name.ends_with(".log")).collect();
+    assert_eq!(names.len(), 2, "{names:?}");
+    for name in names {
+        let bytes = std::fs::read(whole.path().join(&name)).unwrap();
+        for bit in 0..bytes.len() * 8 {
+            let copy = TempDir::new().unwrap();
+            copy_directory(whole.path(), copy.path());
+            let mut flipped = bytes.clone();
+            flipped[bit / 8] ^= 1 << (bit % 8);
+            std::fs::write(copy.path().join(&name), flipped).unwrap();
+            let error = LogStore::open(copy.path(), &Environment::default(), None).err();
+            assert!(error.as_ref().is_some_and(OpenError::is_damage), "bit {bit} of {name}: {error:?}");
+        }
+    }
+}

@@ -116,13 +116,14 @@ impl StateDb {
     }
 
     fn open(environment: &Environment, path: &Path, closed: Option<DropSignal>) -> Result<Self, OpenError> {
+        let failed = |reason: String| OpenError { path: path.to_owned(), reason };
+        crate::db_headers::check(path).map_err(failed)?;
         let families = StateColumn::ALL.iter().map(|column| column.name()).chain(legacy::families(path)).map(|name| {
             let mut options = family_options();
             // a simulation repeats only if no thread of RocksDB decides how many files there are
             options.set_disable_auto_compactions(environment.simulation().is_some());
             rocksdb::ColumnFamilyDescriptor::new(name, options)
         });
-        let failed = |reason: String| OpenError { path: path.to_owned(), reason };
         let mut options = database_options();
         // what is flushed is not read again soon, and need not push other things out of the system's cache
         let takes_direct_writes = environment.simulation().is_none() && path.parent().is_some_and(disk::takes_direct_writes);
@@ -180,6 +181,7 @@ impl StateDb {
     /// # Errors
     /// It does not open, or is damaged.
     pub(crate) fn meta_of_checkpoint(path: &Path) -> io::Result<StateMeta> {
+        crate::db_headers::check(path).map_err(io::Error::other)?;
         let families = StateColumn::ALL.map(|column| rocksdb::ColumnFamilyDescriptor::new(column.name(), family_options()));
         let mut options = database_options();
         options.create_if_missing(false);

@@ -1,0 +1,67 @@
+//! Damage that RocksDB does not tell: it acts on the type and the length of a record in its manifest or WAL before it has compared the checksum.
+//! With the type of a recycled log it reads the same header for ever. A length that passes the end of the file it takes for an unfinished write,
+//! and opens without that record and all after it, which may name the table with the vote.
+//!
+//! `Spec:` RocksDB, `db/log_format.h`, and `ReadPhysicalRecord` in `db/log_reader.cc`.
+
+use std::fs;
+use std::path::Path;
+
+use crate::damage::damage;
+
+/// No record crosses the end of a block.
+const BLOCK_BYTES: usize = 32 << 10;
+
+/// Looks at the database in a directory before it is opened. What cannot be read is left to RocksDB to tell.
+///
+/// # Errors
+/// Which file is damaged, and what to do.
+pub(crate) fn check(directory: &Path) -> Result<(), String> {
+    let manifest = fs::read_to_string(directory.join("CURRENT")).map(|name| directory.join(name.trim()));
+    let files = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
+    for path in files.filter(|path| path.extension().is_some_and(|extension| extension == "log")).chain(manifest) {
+        if let Some(field) = fs::read(&path).unwrap_or_default().chunks(BLOCK_BYTES).find_map(wrong_field) {
+            return Err(damage(&format!("a record of {} has a wrong {field}", path.display())));
+        }
+    }
+    Ok(())
+}
+
+fn wrong_field(mut block: &[u8]) -> Option<&'static str> {
+    loop {
+        let (&[checksum @ .., low, high, kind], rest) = block.split_first_chunk::<7>()?;
+        if matches!(kind, 5..=8 | 11 | 131) {
+            return Some("type");
+        }
+        let Some(next) = rest.get(usize::from(u16::from_le_bytes([low, high]))..) else {
+            // of an unfinished record no beginning has the checksum
+            let mut sums = checksums(std::iter::once(&kind).chain(rest));
+            return sums.any(|sum| sum.to_le_bytes() == checksum).then_some("length");
+        };
+        block = next;
+    }
+}
+
+/// The masked CRC-32C of each beginning of these bytes.
+fn checksums<'a>(bytes: impl Iterator<Item = &'a u8>) -> impl Iterator<Item = u32> {
+    bytes.scan(u32::MAX, |crc, byte| {
+        *crc = (0..8).fold(*crc ^ u32::from(*byte), |crc, _| (crc >> 1) ^ ((crc & 1) * 0x82f6_3b78));
+        Some((!*crc).rotate_right(15).wrapping_add(0xa282_ead8))
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_write_that_ended_anywhere_is_no_damage() {
+        let directory = tempfile::tempdir().unwrap();
+        drop(rocksdb::DB::open_default(directory.path()).unwrap());
+        let name = fs::read_to_string(directory.path().join("CURRENT")).unwrap();
+        let manifest = fs::read(directory.path().join(name.trim())).unwrap();
+        for end in 0..=manifest.len() {
+            assert_eq!(wrong_field(&manifest[..end]), None, "{end}");
+        }
+    }
+}
