@@ -20,6 +20,7 @@ use crate::network::acquaintances::{Acquaintances, Introduction};
 use crate::network::client::{ClientFactory, Peers};
 use crate::network::server;
 use crate::records::{Doubt, LogOwner};
+use crate::replication::addresses;
 use crate::runtime::clock;
 use crate::runtime::drop_signal::DropSignal;
 use crate::runtime::raft_core::{Raft, RaftCore, raft_config};
@@ -159,7 +160,7 @@ async fn open_member(mut config: StoreConfig) -> Result<Opened, OpenError> {
     tokio::spawn(tick::keep_time(Arc::clone(&core)));
     tokio::spawn(log_recovery::recollect(Arc::clone(&core)));
     tokio::spawn(Arc::clone(&core).promote_learners());
-    tokio::spawn(Arc::clone(&core).keep_own_addresses());
+    tokio::spawn(addresses::keep(Arc::clone(&core)));
     tokio::spawn(log_size::bound_log(Arc::clone(&core)));
     tokio::spawn(history_compaction::bound_history(Arc::clone(&core)));
     tokio::spawn(disk_space::watch_disk(Arc::clone(&core)));

@@ -61,6 +61,8 @@ pub(crate) struct Peers {
     pub(crate) holds: Holds,
     environment: Environment,
     requests: parking_lot::Mutex<HashMap<NodeId, (String, Arc<Link>)>>,
+    /// Where members are that have moved. Raft's clients keep the address that they were made with.
+    moved: parking_lot::Mutex<HashMap<NodeId, String>>,
     /// The connections over which raft sends at the moment.
     kept: parking_lot::Mutex<HashMap<(NodeId, Purpose), Weak<Link>>>,
     /// What followers know from this member as their leader.
@@ -96,6 +98,7 @@ impl Peers {
             holds: Holds::default(),
             environment,
             requests: parking_lot::Mutex::default(),
+            moved: parking_lot::Mutex::default(),
             kept: parking_lot::Mutex::default(),
             announced: parking_lot::Mutex::default(),
             quorum_first: parking_lot::Mutex::default(),
@@ -104,6 +107,8 @@ impl Peers {
     }
 
     async fn connect(&self, target: NodeId, address: &str, purpose: Purpose, time_limit: Duration) -> io::Result<Arc<Link>> {
+        let moved = self.moved.lock().get(&target).cloned();
+        let address = moved.as_deref().unwrap_or(address);
         let introduction = self.acquaintances.own;
         let hello = Hello { cluster_id: self.cluster_id.clone(), from: self.node_id, to: target, purpose, introduction };
         let connected = Link::connect(&self.environment, address, &hello, self.tls.as_ref(), time_limit).await.and_then(|link| {
@@ -112,6 +117,15 @@ impl Peers {
         });
         self.acquaintances.note(target, &connected);
         connected
+    }
+
+    /// Connects to a member at this address from now on. A connection to an address that is gone would stay open for minutes.
+    pub(crate) fn moved(&self, target: NodeId, address: &str) {
+        if self.moved.lock().insert(target, address.to_owned()).as_deref() != Some(address) {
+            let for_requests = self.requests.lock().remove(&target).map(|(_, link)| link);
+            let rafts = [Purpose::Replication, Purpose::Heartbeat, Purpose::Snapshot].map(|purpose| self.kept(target, purpose));
+            rafts.into_iter().flatten().chain(for_requests).for_each(|link| link.close());
+        }
     }
 
     /// Notes the connection that raft uses for `purpose`.

@@ -27,7 +27,7 @@ use crate::experiment::Direction;
 use crate::experiment::line::Line;
 use crate::raft_types::{SnapshotMeta, TypeConfig, Vote};
 use crate::records::{LogIdRecord, StoredMembershipRecord, VoteRecord};
-use crate::replication::leadership_check;
+use crate::replication::{addresses, leadership_check};
 use crate::runtime::environment::{Environment, Listener, Purpose, Stream};
 use crate::state::snapshot::{Snapshot, SnapshotFiles};
 
@@ -217,7 +217,10 @@ impl Connection {
                     core.peers.hurry(from);
                 }
                 tokio::spawn(async move {
-                    let response = answer(&core, request).await;
+                    let response = match request {
+                        Request::AddMember(member) if addresses::is_own(&core, from, &member) => addresses::hear(&core, member).await,
+                        request => answer(&core, request).await,
+                    };
                     responses.send(Outgoing::new(id, &response));
                     if matches!(response, Response::Proposed { .. } | Response::ReadIndex(_)) {
                         // it goes on when it has heard that this is committed

@@ -25,8 +25,6 @@ const SECOND_HALF_TIMEOUT: Duration = Duration::from_secs(1);
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 /// A peer that has answered within this time counts as living.
 const LIVING: Duration = Duration::from_secs(2);
-/// Between two attempts to change the membership.
-const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// How long a hand-over may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -203,31 +201,6 @@ impl Core {
                 tracing::debug!(?step, %error, "Could not change who votes yet");
                 // asking is news, too
                 tokio::time::sleep(PROMOTION_PAUSE).await;
-            }
-        }
-    }
-
-    /// As the leader, makes its own addresses known to the group when they are not those that it was given this time. Returns when the
-    /// store closes.
-    pub(crate) async fn keep_own_addresses(self: Arc<Self>) {
-        let mut leadership = self.leadership.clone();
-        while leadership.wait_for(|now| now.established).await.is_ok() {
-            let own = self.config.node_id;
-            let known = self.metrics().membership_config.get_node(&own).cloned();
-            let (peer_address, api_address) = (self.config.peer_advertise.clone(), self.config.api_advertise.clone());
-            if let Some(known) = known.filter(|known| known.peer_address != peer_address || known.api_address != api_address) {
-                let changes = ChangeMembers::SetNodes(BTreeMap::from([(own, MemberInfo { peer_address, api_address, ..known })]));
-                if let Err(error) = self.raft().change_membership(changes, true).await {
-                    tracing::debug!(%error, "Could not tell the group this member's addresses yet");
-                    tokio::time::sleep(RETRY_PAUSE).await;
-                    continue;
-                }
-            }
-            tokio::select! {
-                changed = leadership.changed() => if changed.is_err() {
-                    return;
-                },
-                () = self.closing.cancelled() => return,
             }
         }
     }

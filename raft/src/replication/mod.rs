@@ -1,5 +1,6 @@
 //! What a leader does for the group: members, who is sent entries first, and reads that are linearizable.
 
+pub(crate) mod addresses;
 pub(crate) mod announced;
 pub(crate) mod leadership_check;
 pub(crate) mod members;

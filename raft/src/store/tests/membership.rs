@@ -167,3 +167,23 @@ async fn a_member_that_moved_tells_the_group_where_it_is() {
     .await;
     cluster.close_all().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn members_come_back_at_other_addresses_while_one_stays() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.adjust = |config| (config.joined, config.peer_listen) = (true, ([127, 0, 0, 1], 0).into());
+    for moving in [&[2][..], &[1], &[2, 3], &[1, 2]] {
+        for id in moving {
+            cluster.close(*id).await;
+        }
+        for id in moving {
+            cluster.open(*id).await;
+        }
+        let is_right = |member: &Member| member.peer_address == cluster.store(member.id).peer_address().to_string();
+        let knows = |store: &Store| store.status().members.into_iter().filter(is_right).count() == 3 && store.status().no_quorum.is_none();
+        until("all know where all are", || cluster.stores.values().all(knows).then_some(())).await;
+        revision(cluster.store(moving[0]).txn(put("g/things/a", &format!("{moving:?}")), TIMEOUT).await.unwrap());
+        cluster.until_equal().await;
+    }
+    cluster.close_all().await;
+}

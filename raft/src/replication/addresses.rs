@@ -1,0 +1,71 @@
+//! A member that comes back at other addresses tells them to every voter that it reaches. These use them at once, since the group may need that
+//! member to elect the leader that writes them into the membership.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::command::NodeId;
+use crate::core::Core;
+use crate::network::messages::{Request, Response};
+use crate::raft_types::MemberInfo;
+use crate::runtime::clock;
+use crate::types::{Member, MemberRole};
+
+/// Between two attempts to tell them.
+const RETRY_PAUSE: Duration = Duration::from_millis(500);
+
+/// Keeps this member's addresses in the membership, and connects to the others where that says they are, until the store closes.
+pub(crate) async fn keep(core: Arc<Core>) {
+    let mut changes = core.raft_core.watch_server_metrics();
+    let (mut known, mut leadership) = (BTreeMap::new(), core.leadership.clone());
+    loop {
+        let membership = changes.look(|metrics| Arc::clone(&metrics.membership_config));
+        for (id, member) in membership.nodes() {
+            if known.insert(*id, member.peer_address.clone()).is_some_and(|before| before != member.peer_address) {
+                core.peers.moved(*id, &member.peer_address);
+            }
+        }
+        let config = &core.config;
+        let is_outdated = |listed: &&MemberInfo| listed.peer_address != config.peer_advertise || listed.api_address != config.api_advertise;
+        // a member that has only just been added is where the caller said
+        let speaks = config.joined || leadership.borrow_and_update().established;
+        let next = async {
+            let Some(listed) = membership.get_node(&config.node_id).filter(|_| speaks).filter(is_outdated) else {
+                return tokio::select! {
+                    goes_on = changes.changed() => goes_on,
+                    changed = leadership.changed() => changed.is_ok(),
+                };
+            };
+            let role = if listed.wants_vote { MemberRole::Voter } else { MemberRole::Learner };
+            let own =
+                Member { id: config.node_id, peer_address: config.peer_advertise.clone(), api_address: config.api_advertise.clone(), role };
+            core.ask_voters(&core.metrics(), &Request::AddMember(own.clone())).await;
+            // this member may lead
+            write_down(&core, own).await;
+            tokio::time::sleep(RETRY_PAUSE).await;
+            true
+        };
+        if core.closing.run_until_cancelled(Box::pin(next)).await != Some(true) {
+            return;
+        }
+    }
+}
+
+/// Whether a request is that of a member which tells its own addresses.
+pub(crate) fn is_own(core: &Core, from: NodeId, member: &Member) -> bool {
+    member.id == from && core.metrics().membership_config.get_node(&from).is_some()
+}
+
+/// Takes in what a member says of itself, and passes it on: it may not know where the leader is.
+pub(crate) async fn hear(core: &Arc<Core>, member: Member) -> Response {
+    core.peers.moved(member.id, &member.peer_address);
+    write_down(core, member).await
+}
+
+async fn write_down(core: &Arc<Core>, member: Member) -> Response {
+    match core.change_members(Request::AddMember(member), clock::deadline(RETRY_PAUSE)).await {
+        Ok(()) => Response::Done,
+        Err(error) => Response::Failed(error.to_string()),
+    }
+}
