@@ -183,7 +183,19 @@ fn main() -> ExitCode {
     }
 }
 
+/// A start runs through most of the program once, and a part would hold all of that code for as long as it lives.
+fn release_code_after_start() {
+    const START: std::time::Duration = std::time::Duration::from_secs(30);
+    let _it_only_saves_memory = std::thread::Builder::new().spawn(|| {
+        std::thread::park_timeout(START);
+        trierarch_runtime::sys::unmap_program()
+    });
+}
+
 fn run(verb: Verb) -> anyhow::Result<()> {
+    if matches!(verb, Verb::Server(_) | Verb::Agent(_)) {
+        release_code_after_start();
+    }
     match verb {
         Verb::Up(args) => verbs::up::run(&args),
         Verb::Down(args) => verbs::down::run(&args),

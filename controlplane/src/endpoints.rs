@@ -64,10 +64,15 @@ fn change(stored: Option<&Value>, wanted: &Value) -> Option<Value> {
 pub async fn keep(cluster: Arc<dyn Cluster>, store: Store) {
     // a new leader has heard from nobody yet
     let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + HEARING, LOOK_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+    let mut written = None;
     loop {
         ticks.tick().await;
         let answering = store.answering();
+        let seen = Some((answering.clone(), store.view().revision()));
+        if written == seen {
+            continue;
+        }
         let voters = store.status().members.into_iter().filter(|member| member.role == MemberRole::Voter);
         let living: Vec<SocketAddr> =
             voters.filter(|member| answering.contains(&member.id)).filter_map(|member| member.api_address.parse().ok()).collect();
@@ -75,9 +80,11 @@ pub async fn keep(cluster: Arc<dyn Cluster>, store: Store) {
             // deposed just now: it knows nothing that would be worth writing
             continue;
         }
+        written = seen;
         for (resource, wanted) in [(SLICES, slice(&living)), (ENDPOINTS, endpoints(&living))] {
             if let Err(error) = write(&*cluster, &resource, &wanted).await {
                 tracing::debug!(%resource, %error, "Could not write the endpoints of the masters");
+                written = None;
             }
         }
     }

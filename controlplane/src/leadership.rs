@@ -3,17 +3,21 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use jiff::Timestamp;
+use futures::future::OptionFuture;
+use tokio::sync::watch;
 use trierarch_apiserver::{ApiServer, Local, User};
+use trierarch_controllers::node_lifecycle::Heard;
 use trierarch_controllers::{Cluster, Controller, Manager};
 use trierarch_raft::{Leadership, Store, Term};
 use trierarch_scheduler::{Scheduler, SchedulerCluster};
 
 use crate::bootstrap::{self, Facts};
+use crate::clock::Steady;
 use crate::endpoints;
 use crate::identity::Authority;
 use crate::local::InProcess;
 use crate::masters;
+use crate::pings;
 use crate::signer::Signer;
 
 /// How long a new leader waits for its first linearizable read before it looks whether it still leads.
@@ -39,12 +43,13 @@ struct Running {
     term: Term,
     controllers: Option<trierarch_controllers::Handle>,
     scheduler: Option<trierarch_scheduler::Handle>,
-    endpoints: tokio::task::JoinHandle<()>,
+    /// Ends when the wall clock jumps.
+    periodic: tokio::task::JoinHandle<()>,
 }
 
 impl Running {
     async fn stop(mut self) {
-        self.endpoints.abort();
+        self.periodic.abort();
         if let Some(scheduler) = self.scheduler.take() {
             scheduler.stop().await;
         }
@@ -85,8 +90,14 @@ pub async fn follow(parts: Parts) {
                 }
             }
         }
-        if leadership.changed().await.is_err() {
-            break;
+        tokio::select! {
+            changed = leadership.changed() => if changed.is_err() {
+                break;
+            },
+            Some(_) = OptionFuture::from(running.as_mut().map(|parts| &mut parts.periodic)) => {
+                tracing::warn!("The clock has jumped, starting again what only the leader runs");
+                OptionFuture::from(running.take().map(Running::stop)).await;
+            }
         }
     }
     if let Some(last) = running {
@@ -102,7 +113,6 @@ fn keeps(now: Leadership, term: Option<Term>) -> bool {
 async fn start(parts: &Parts, term: Term) -> anyhow::Result<Running> {
     // everything that was acknowledged before this term is visible from here on
     parts.store.linearizable_view(TIMEOUT).await?;
-    let elected_at: Timestamp = crate::clock::now();
     let local = |user: &str| Local::new(Arc::clone(&parts.server), User::system(user)).fenced(term);
     let cluster = Arc::new(InProcess::new(local("system:kube-controller-manager")));
     let binder: Arc<dyn SchedulerCluster> = Arc::new(InProcess::new(local("system:kube-scheduler")));
@@ -112,14 +122,35 @@ async fn start(parts: &Parts, term: Term) -> anyhow::Result<Running> {
     // roles live in the namespaces that were just made sure of
     trierarch_apiserver::authorize::bootstrap_policy::reconcile(&local("system:apiserver")).await?;
     let as_cluster: Arc<dyn Cluster> = cluster;
-    let clock: trierarch_controllers::Clock = Arc::new(crate::clock::now);
-    let mut controllers: Vec<Arc<dyn Controller>> = trierarch_controllers::all(&as_cluster, &parts.controllers, elected_at);
+    let steady = Steady::start();
+    let clock: trierarch_controllers::Clock = Arc::new(move || steady.now());
+    let heard = Heard::new(Arc::clone(&clock));
+    let mut controllers: Vec<Arc<dyn Controller>> =
+        trierarch_controllers::all_hearing(&as_cluster, heard.clone(), &parts.controllers, steady.now());
     let (store, facts) = (parts.store.clone(), parts.facts.clone());
     controllers.push(Arc::new(Signer::new(parts.authority.clone(), Arc::new(move || masters::reserved(&store, &facts)))));
     let controllers = Manager::start_these(Arc::clone(&as_cluster), Arc::clone(&clock), controllers).await;
     let scheduler = Scheduler::start(binder, clock, trierarch_scheduler::Config::default()).await;
-    let endpoints = tokio::spawn(endpoints::keep(as_cluster, parts.store.clone()));
-    Ok(Running { term, controllers: Some(controllers), scheduler: Some(scheduler), endpoints })
+    let periodic = tokio::spawn(periodic(parts.clone(), as_cluster, heard, steady));
+    Ok(Running { term, controllers: Some(controllers), scheduler: Some(scheduler), periodic })
+}
+
+/// What the leader does every second, in one wake-up, until the wall clock jumps.
+async fn periodic(parts: Parts, cluster: Arc<dyn Cluster>, heard: Heard, clock: Steady) {
+    let (round, rounds) = watch::channel(0);
+    let count = async {
+        let mut ticks = tokio::time::interval(trierarch_api::ping::INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        while !clock.is_off() {
+            ticks.tick().await;
+            round.send_modify(|round| *round += 1);
+        }
+    };
+    tokio::select! {
+        () = count => {}
+        () = endpoints::keep(Arc::clone(&cluster), parts.store) => {}
+        () = pings::keep(parts.server, cluster, heard, rounds) => {}
+    }
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //!
 //! Begin with [`master`] (what starts in which order), then [`leadership`] (what runs on the leader), then [`identity`].
 
+pub mod backups;
 pub mod bootstrap;
 pub mod clock;
 mod data_dir;
@@ -16,6 +17,7 @@ pub mod leadership;
 pub mod local;
 pub mod master;
 pub mod masters;
+mod pings;
 pub mod raft_api;
 pub mod registry;
 pub mod replication;

@@ -21,7 +21,7 @@ use crate::leadership::{self, Parts};
 use crate::raft_api::RaftApi;
 use crate::registry;
 use crate::replication::Replication;
-use crate::{data_dir, masters};
+use crate::{backups, data_dir, masters};
 
 /// How a master begins.
 #[derive(Clone, Debug)]
@@ -137,6 +137,7 @@ pub fn run(config: MasterConfig) -> anyhow::Result<()> {
 pub struct Extras {
     /// Further names of the server's certificate.
     pub dns_names: Vec<String>,
+    pub backups: Option<backups::Schedule>,
     /// Called once it is a member and serves, on a thread that may block.
     pub on_serving: Option<Box<dyn FnOnce() + Send>>,
 }
@@ -271,6 +272,7 @@ async fn serve_with(
     let leader = actix_rt::spawn(leadership::follow(parts));
     let renewal = actix_rt::spawn(renew(Arc::clone(&pki)));
     let announcement = actix_rt::spawn(masters::announce(store.clone(), config.names(&extras.dns_names)));
+    let backups = actix_rt::spawn(backups::keep(extras.backups, store.clone(), bundle, config.data_dir));
     if let Some(on_serving) = extras.on_serving {
         actix_rt::task::spawn_blocking(on_serving);
     }
@@ -284,6 +286,7 @@ async fn serve_with(
     };
     tracing::info!("Ending");
     renewal.abort();
+    backups.abort();
     announcement.abort();
     repair.abort();
     // others take over before this one stops answering

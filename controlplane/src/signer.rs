@@ -21,7 +21,7 @@ const LEASES: GroupResource = GroupResource::new("coordination.k8s.io", "leases"
 const LATER_MIN: SignedDuration = SignedDuration::from_millis(500);
 /// At least so often.
 const LATER_MAX: SignedDuration = SignedDuration::from_secs(60);
-/// The Lease of an agent that has ended runs out sooner: one that is still held so long after a request for its name is another machine's.
+/// An agent that has ended is missed sooner: one that is still at work so long after a request for its name is another machine's.
 const NAME_TAKEN_AFTER: SignedDuration = SignedDuration::from_secs(8);
 /// Requests that are done are removed after this time (`Spec:` Kubernetes "Certificate signing request", automatic removal).
 const KEPT: SignedDuration = SignedDuration::from_hours(1);
@@ -139,9 +139,12 @@ fn plan(object: &Object, view: &dyn Snapshot, authority: &Authority, masters: &d
 /// What the cluster knows of the node that a request names.
 fn facts(view: &dyn Snapshot, node: Option<&str>, now: Timestamp) -> NodeFacts {
     let Some(name) = node else { return NodeFacts::default() };
+    let node = view.get(&NODES, "", name).map(|node| node.value());
+    // the Lease of a node that was pinged outlasts its silence
+    let is_silent = node.as_deref().and_then(|node| condition(node, "Ready")).is_some_and(|ready| ready["status"] == "Unknown");
     NodeFacts {
-        addresses: view.get(&NODES, "", name).map(|node| addresses(&node.value())),
-        alive: view.get(&LEASES, "kube-node-lease", name).is_some_and(|lease| is_held(&lease.value()["spec"], now)),
+        addresses: node.as_deref().map(addresses),
+        alive: !is_silent && view.get(&LEASES, "kube-node-lease", name).is_some_and(|lease| is_held(&lease.value()["spec"], now)),
     }
 }
 

@@ -19,6 +19,7 @@ use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 use trierarch_api::Reason;
 use trierarch_client::{Client, ClientIdentity, Config, Error, JoinToken, fetch_authority, tls};
+use x509_parser::extensions::GeneralName;
 
 const COLLECTION: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
@@ -29,6 +30,9 @@ const APPROVAL_TIMEOUT: Duration = Duration::from_secs(20);
 const WATCH_TIMEOUT: Duration = Duration::from_secs(4);
 /// How long to wait after a watch that did not begin.
 const WATCH_PAUSE: Duration = Duration::from_millis(200);
+/// How often the wall clock is looked at: it may be set, and timers stand still while a machine sleeps.
+const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const WRONG_CLOCK_PAUSE: Duration = Duration::from_secs(60);
 /// So often, for about 15 s, masters may not know a token yet. Then it is not theirs.
 const UNAUTHORIZED_MAX: u32 = 18;
 
@@ -123,6 +127,7 @@ impl Identity {
         let serving = Arc::new(ServingIdentity::default());
         if let Some((certificate, key)) = load(&join.pki_dir, "serving")?
             && remaining(&certificate).is_some_and(|left| left.is_positive())
+            && !names_other_address(&certificate, &join.addresses)
         {
             serving.0.store(Some(Arc::new(certified(&certificate, &key)?)));
         }
@@ -131,8 +136,9 @@ impl Identity {
 
     /// Renews the client certificate for ever. Failures are logged and tried again.
     pub async fn keep_client_certificate(self) {
+        let mut is_new = false;
         loop {
-            wait_for_renewal(&self.join.pki_dir, "client").await;
+            wait_for_renewal(&self.join.pki_dir, "client", is_new).await;
             let renewed = async {
                 let (certificate, key) = if has_expired(&self.join.pki_dir, "client") {
                     tracing::warn!(node = self.join.node_name, "The node's client certificate has expired, joining again with the token");
@@ -146,7 +152,7 @@ impl Identity {
                 };
                 self.presented.replace(&certificate, &key).map_err(|e| BootstrapError::Unusable(e.to_string()))
             };
-            report("client", renewed.await).await;
+            is_new = report("client", renewed.await).await;
         }
     }
 
@@ -155,10 +161,10 @@ impl Identity {
     /// On a machine that is a master, too, the node's addresses are not its own. Its certificate says then which node it is and nothing else, which is
     /// all that masters look at.
     pub async fn keep_serving_certificate(self) {
-        let mut own_names = true;
+        let (mut own_names, mut is_new) = (true, false);
         loop {
             if self.serving.0.load().is_some() {
-                wait_for_renewal(&self.join.pki_dir, "serving").await;
+                wait_for_renewal(&self.join.pki_dir, "serving", is_new).await;
             }
             let renewed = async {
                 let name = &self.join.node_name;
@@ -173,7 +179,7 @@ impl Identity {
             };
             let renewed = renewed.await;
             own_names = asks_for_names(own_names, &renewed);
-            report("serving", renewed).await;
+            is_new = report("serving", renewed).await;
         }
     }
 }
@@ -188,14 +194,16 @@ fn asks_for_names(before: bool, outcome: &Result<(), BootstrapError>) -> bool {
     }
 }
 
-async fn report(which: &str, outcome: Result<(), BootstrapError>) {
-    match outcome {
+/// Whether there is a new certificate.
+async fn report(which: &str, outcome: Result<(), BootstrapError>) -> bool {
+    match &outcome {
         Ok(()) => tracing::info!(certificate = which, "Obtained a certificate"),
         Err(error) => {
-            tracing::warn!(certificate = which, error = &error as &dyn std::error::Error, "Could not obtain a certificate, trying again");
+            tracing::warn!(certificate = which, error = error as &dyn std::error::Error, "Could not obtain a certificate, trying again");
             tokio::time::sleep(Duration::from_secs(2)).await;
         }
     }
+    outcome.is_ok()
 }
 
 fn client(join: &Join, authority: &str, identity: Option<Arc<ClientIdentity>>, token: Option<String>) -> Result<Client, BootstrapError> {
@@ -369,16 +377,33 @@ fn renewal(not_before: Timestamp, not_after: Timestamp) -> Timestamp {
     not_before + not_after.duration_since(not_before) * 2 / 3
 }
 
-fn has_expired(pki_dir: &Path, name: &str) -> bool {
-    let left = load(pki_dir, name).ok().flatten().and_then(|(certificate, _)| remaining(&certificate));
-    left.is_none_or(|left| !left.is_positive())
+fn saved_validity(pki_dir: &Path, name: &str) -> Option<(Timestamp, Timestamp)> {
+    validity(&load(pki_dir, name).ok()??.0)
 }
 
-async fn wait_for_renewal(pki_dir: &Path, name: &str) {
-    let due =
-        load(pki_dir, name).ok().flatten().and_then(|(certificate, _)| validity(&certificate)).map(|(start, end)| renewal(start, end));
-    let wait = due.map_or(SignedDuration::ZERO, |due| due.duration_since(Timestamp::now()));
-    tokio::time::sleep(wait.try_into().unwrap_or_default()).await;
+/// Whether a certificate has expired, or comes from the future since the clocks were set back.
+fn has_expired(pki_dir: &Path, name: &str) -> bool {
+    saved_validity(pki_dir, name).is_none_or(|(start, end)| !(start..end).contains(&Timestamp::now()))
+}
+
+/// `is_new`: it was signed just now. If that is due already, this machine's clock differs from the leader's, and the next one will be no better.
+async fn wait_for_renewal(pki_dir: &Path, name: &str, is_new: bool) {
+    let good = saved_validity(pki_dir, name).map(|(start, end)| start..renewal(start, end)).unwrap_or_default();
+    if is_new && !good.contains(&Timestamp::now()) {
+        tracing::warn!(certificate = name, "A new certificate is not new by this machine's clock: set the clocks");
+        tokio::time::sleep(WRONG_CLOCK_PAUSE).await;
+    }
+    while good.contains(&Timestamp::now()) {
+        tokio::time::sleep(Duration::try_from(good.end.duration_since(Timestamp::now())).unwrap_or_default().min(LOOK_INTERVAL)).await;
+    }
+}
+
+/// Whether a serving certificate names an address that the node has no more.
+fn names_other_address(certificate: &str, own: &[IpAddr]) -> bool {
+    let is_other = |name: &GeneralName<'_>| matches!(name, GeneralName::IPAddress([a, b, c, d]) if !own.contains(&[*a, *b, *c, *d].into()));
+    let Ok((_, pem)) = x509_parser::pem::parse_x509_pem(certificate.as_bytes()) else { return false };
+    pem.parse_x509()
+        .is_ok_and(|parsed| matches!(parsed.subject_alternative_name(), Ok(Some(names)) if names.value.general_names.iter().any(is_other)))
 }
 
 fn load(pki_dir: &Path, name: &str) -> Result<Option<(String, String)>, BootstrapError> {
@@ -390,13 +415,17 @@ fn load(pki_dir: &Path, name: &str) -> Result<Option<(String, String)>, Bootstra
             Err(source) => Err(BootstrapError::File { path, source }),
         }
     };
-    Ok(read("pem")?.zip(read("key")?))
+    let Some(key) = read("key")? else { return Ok(None) };
+    let next = read("next")?.filter(|certificate| certified(certificate, &key).is_ok());
+    Ok(next.or(read("pem")?).map(|certificate| (certificate, key)))
 }
 
-/// The key first: a certificate on disk always has its key.
+/// Wherever this is interrupted, the key on disk has its certificate: the old one in `NAME.pem`, or the new one in `NAME.next`.
 fn save(pki_dir: &Path, name: &str, certificate: &str, key: &str) -> Result<(), BootstrapError> {
-    write(&pki_dir.join(format!("{name}.key")), key)?;
-    write(&pki_dir.join(format!("{name}.pem")), certificate)
+    let path = |suffix: &str| pki_dir.join(format!("{name}.{suffix}"));
+    write(&path("next"), certificate)?;
+    write(&path("key"), key)?;
+    std::fs::rename(path("next"), path("pem")).map_err(|source| BootstrapError::File { path: path("pem"), source })
 }
 
 pub(crate) fn write(path: &Path, text: &str) -> Result<(), BootstrapError> {
@@ -410,7 +439,8 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), BootstrapError> {
         .mode(0o600)
         .open(&temporary)
         .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
-        .and_then(|()| std::fs::rename(&temporary, path));
+        .and_then(|()| std::fs::rename(&temporary, path))
+        .and_then(|()| path.parent().map_or(Ok(()), |folder| std::fs::File::open(folder)?.sync_all()));
     written.map_err(|source| BootstrapError::File { path: path.to_owned(), source })
 }
 
@@ -443,6 +473,27 @@ mod tests {
         assert_eq!(outcome(&signed).expect("an outcome").expect("signed"), "PEM");
         let denied = json!({"status": {"conditions": [{"type": "Denied", "message": "no"}]}});
         assert!(matches!(outcome(&denied), Some(Err(BootstrapError::Denied(why))) if why == "no"));
+    }
+
+    fn pair(name: &str) -> (String, String) {
+        let made = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
+        (made.cert.pem(), made.signing_key.serialize_pem())
+    }
+
+    #[test]
+    fn a_renewal_that_is_interrupted_leaves_a_pair() {
+        let (dir, old, new) = (tempfile::tempdir().unwrap(), pair("old"), pair("new"));
+        save(dir.path(), "client", &old.0, &old.1).unwrap();
+        write(&dir.path().join("client.next"), &new.0).unwrap();
+        assert_eq!(load(dir.path(), "client").unwrap(), Some(old));
+        write(&dir.path().join("client.key"), &new.1).unwrap();
+        assert_eq!(load(dir.path(), "client").unwrap(), Some(new));
+    }
+
+    #[test]
+    fn a_certificate_for_a_former_address_is_not_served() {
+        let is_former = ["10.0.0.1", "10.0.0.2", "n1"].map(|name| names_other_address(&pair(name).0, &[[10, 0, 0, 2].into()]));
+        assert_eq!(is_former, [true, false, false]);
     }
 
     #[test]

@@ -4,14 +4,13 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
-use trierarch_api::{Reason, departure};
+use trierarch_api::{Reason, departure, ping};
 use trierarch_client::{Client, Error};
 
 use crate::clock;
 use crate::config::AgentConfig;
+use crate::pings::Pings;
 
-/// Priority of the thread above that of pods and of the agent's other threads.
-const NICENESS: i32 = -10;
 /// How long one renewal may take: longer, and the next one is better.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -26,13 +25,17 @@ impl LeaseThread {
     /// # Errors
     /// When the thread or its connection cannot be made.
     pub fn start(config: &AgentConfig, applied: watch::Receiver<Option<u64>>) -> std::io::Result<Self> {
+        Self::pinged(config, applied, Pings::default())
+    }
+
+    /// The same, but only as often as the leader asks while that pings.
+    pub(crate) fn pinged(config: &AgentConfig, applied: watch::Receiver<Option<u64>>, pings: Pings) -> std::io::Result<Self> {
         let client = config.client.with_own_connections(RENEWAL_TIMEOUT).map_err(std::io::Error::other)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
-        let lease = Lease { client, name: config.node_name.clone(), heartbeat: config.heartbeat };
+        let lease = Lease { client, name: config.node_name.clone(), heartbeat: config.heartbeat, pings };
         let work = move || {
-            // without the right to ask for it, the usual priority has to do
-            let _without_the_right = rustix::process::setpriority_process(None, NICENESS);
+            crate::threads::raise_priority();
             runtime.block_on(async {
                 tokio::select! {
                     () = lease.keep(applied) => {}
@@ -50,6 +53,7 @@ struct Lease {
     client: Client,
     name: String,
     heartbeat: Duration,
+    pings: Pings,
 }
 
 impl Lease {
@@ -58,14 +62,22 @@ impl Lease {
         let mut known: Option<Value> = None;
         let mut ticks = tokio::time::interval(self.heartbeat);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut leaders, mut is_pinged, mut failed) = (self.pings.leaders.subscribe(), false, false);
         loop {
             tokio::select! {
-                _ = ticks.tick() => {}
+                _ = ticks.tick(), if !is_pinged || failed => {}
+                _ = leaders.changed() => ticks.reset(),
                 // a stopping pod waits for this; without a sender there is nothing to tell any more
                 Ok(()) = applied.changed() => {}
             }
             let rules = *applied.borrow_and_update();
-            match self.renew(known.take(), rules).await {
+            is_pinged = *leaders.borrow_and_update() > 0;
+            let interval = if is_pinged { ping::INTERVAL * ping::PER_RENEWAL } else { self.heartbeat };
+            let renewed = self.renew(known.take(), rules, interval).await;
+            // one failure may be that of a master which has just gone
+            let failed_before = std::mem::replace(&mut failed, renewed.is_err());
+            self.pings.is_cut_off.store(failed && failed_before, std::sync::atomic::Ordering::Relaxed);
+            match renewed {
                 Ok(lease) => known = Some(lease),
                 Err(error) => {
                     tracing::warn!(node = self.name, %error, "Could not renew the node's lease");
@@ -79,16 +91,17 @@ impl Lease {
     }
 
     /// Renews the Lease from its known form, or from what the masters have.
-    async fn renew(&self, known: Option<Value>, rules: Option<u64>) -> Result<Value, Error> {
+    async fn renew(&self, known: Option<Value>, rules: Option<u64>, interval: Duration) -> Result<Value, Error> {
         const COLLECTION: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
         let path = format!("{COLLECTION}/{}", self.name);
         let renewed = format!("{:.6}", clock::now());
+        let seconds = interval.as_secs().max(1).saturating_mul(4);
         if let Some(mut lease) = known {
+            lease["spec"]["leaseDurationSeconds"] = json!(seconds);
             tell(&mut lease, rules);
             lease["spec"]["renewTime"] = json!(renewed);
             return self.client.replace(&path, &lease).await;
         }
-        let seconds = self.heartbeat.as_secs().max(1).saturating_mul(4).max(3);
         let spec = json!({"holderIdentity": self.name, "leaseDurationSeconds": seconds, "renewTime": renewed});
         match self.client.get::<Value>(&path).await {
             Ok(mut lease) => {

@@ -17,6 +17,7 @@ pub mod lease;
 mod masters;
 mod name;
 pub mod node_status;
+mod pings;
 pub mod run;
 pub mod streaming;
 pub mod threads;

@@ -27,6 +27,10 @@ pub(crate) async fn other_holder(client: &Client, name: &str, own: Ipv4Addr) -> 
         if client.get::<Value>(&path).await?["spec"]["renewTime"] != before["spec"]["renewTime"] {
             return Ok(Some(other));
         }
+        if crate::node_status::shown_ready(&client.get(&format!("/api/v1/nodes/{name}")).await?).is_none() {
+            // the leader has missed it
+            break;
+        }
     }
     Ok(None)
 }

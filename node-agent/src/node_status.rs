@@ -218,7 +218,7 @@ pub async fn register(config: &AgentConfig) -> Value {
 }
 
 /// Whether the Node as it is stored says that it is ready, or not; a master that has not heard of it for a while writes neither.
-fn shown_ready(node: &Node) -> Option<bool> {
+pub(crate) fn shown_ready(node: &Node) -> Option<bool> {
     let conditions = node.status.as_ref()?.conditions.as_ref()?;
     match conditions.iter().find(|condition| condition.type_ == "Ready")?.status.as_str() {
         "True" => Some(true),
@@ -253,7 +253,8 @@ pub async fn keep_status(context: Arc<Context>) {
         let Ok((machine, images)) = facts else { continue };
         let health = health(&machine, ready);
         let fingerprint = json!([format!("{health:?}"), images, capacity(config, &machine).get("cpu"), config.version]);
-        let due = overruled || written.as_ref().is_none_or(|(old, at)| *old != fingerprint || now.duration_since(*at).as_secs() >= 300);
+        let due =
+            overruled || written.as_ref().is_none_or(|(old, at)| *old != fingerprint || now.duration_since(*at).abs().as_secs() >= 300);
         if !due {
             continue;
         }

@@ -25,6 +25,7 @@ use crate::kubelet::prober::Task;
 use crate::kubelet::pull_token::PullToken;
 use crate::kubelet::{resource_watch, sweep, volumes};
 use crate::lease::LeaseThread;
+use crate::pings::Pings;
 use crate::{data_dir, feeders, masters, name, node_status};
 
 /// Why the agent could not run. Errors of single pods never end it.
@@ -129,13 +130,12 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
             node_resolver: Arc::new(ResolvFile::new(&config.resolv_conf)),
         });
 
-        let mut tasks = vec![Task::spawn(crate::streaming::server::serve(
-            Arc::clone(&context),
-            pods.clone(),
-            crate::streaming::server::bind(&config).await?,
-        ))];
-        tasks.push(Task::spawn(node(Arc::clone(&context), network_up)));
-        tasks.push(Task::spawn(masters::follow(config.client.clone(), context.slices.clone(), config.data_dir.join("pki"))));
+        let listener = crate::streaming::server::bind(&config).await?;
+        let tasks = vec![
+            Task::spawn(node(Arc::clone(&context), network_up, listener.pings.clone())),
+            Task::spawn(crate::streaming::server::serve(Arc::clone(&context), pods.clone(), listener)),
+            Task::spawn(masters::follow(config.client.clone(), context.slices.clone(), config.data_dir.join("pki"))),
+        ];
         Ok((start_kubelet(context, pods), tasks))
     })
 }
@@ -198,19 +198,21 @@ fn start_kubelet(context: Arc<Context>, pods: Reflector<Pod>) -> KubeletThread {
 }
 
 /// Registers the node, keeps its Lease and status, and brings the network up once the node has a block of addresses.
-async fn node(context: Arc<Context>, network_up: watch::Sender<Option<Arc<PodNetwork>>>) {
+async fn node(context: Arc<Context>, network_up: watch::Sender<Option<Arc<PodNetwork>>>, pings: Pings) {
     let config = context.config.clone();
     node_status::register(&config).await;
     context.events.node(&config.node_name, false, "Starting", "Starting kubelet.");
     let (applied, applications) = watch::channel(None);
-    let lease = LeaseThread::start(&config, applications)
+    let lease = LeaseThread::pinged(&config, applications, pings)
         .inspect_err(|error| tracing::error!(node = config.node_name, %error, "Could not start the thread of the node's lease"));
     let status = Task::spawn(node_status::keep_status(Arc::clone(&context)));
     let nodes = &context.nodes;
     let rules = Task::spawn(service_rules(Arc::clone(&context), applied));
     let mut changes = nodes.changes();
     let mut network: Option<Arc<PodNetwork>> = None;
-    let mut applied = Vec::new();
+    let mut applied = Some(Vec::new());
+    let mut routes = tokio::time::interval(std::time::Duration::from_secs(10));
+    routes.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
     let mut retry = tokio::time::interval(std::time::Duration::from_secs(2));
     loop {
         if network.is_none()
@@ -227,17 +229,19 @@ async fn node(context: Arc<Context>, network_up: watch::Sender<Option<Arc<PodNet
         }
         let peers = feeders::peers(&nodes.objects(), &config.node_name);
         if let Some(network) = &network
-            && peers != applied
+            && Some(&peers) != applied.as_ref()
         {
             match network.set_peers(&peers).await {
-                Ok(()) => applied = peers,
+                Ok(()) => applied = Some(peers),
                 Err(error) => tracing::warn!(%error, "Could not set the routes to other nodes"),
             }
         }
         tokio::select! {
             changed = changes.changed() => if changed.is_err() { break },
             // Something failed: look again.
-            _ = retry.tick(), if network.is_none() || feeders::peers(&nodes.objects(), &config.node_name) != applied => {}
+            _ = retry.tick(), if network.is_none() || Some(feeders::peers(&nodes.objects(), &config.node_name)) != applied => {}
+            // A link that was down, as in the machine's sleep, has lost its routes.
+            _ = routes.tick(), if applied.as_ref().is_some_and(|peers| !peers.is_empty()) => applied = None,
         }
     }
     drop((lease, status, rules));

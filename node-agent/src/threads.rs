@@ -41,6 +41,11 @@ pub fn detach(work: impl FnOnce() + Send + 'static) {
     }
 }
 
+/// Puts this thread before pods and the agent's other threads. Without the right to ask for it, the usual priority has to do.
+pub(crate) fn raise_priority() {
+    let _without_the_right = rustix::process::setpriority_process(None, -10);
+}
+
 fn spawn(work: impl FnOnce() + Send + 'static) -> io::Result<()> {
     thread::Builder::new().name("waits".to_owned()).stack_size(STACK_BYTES).spawn(work).map(drop)
 }

@@ -1,16 +1,60 @@
 //! At which address the other machines reach this one, and how people write a master's.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::os::unix::process::CommandExt as _;
+use std::process::Command;
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::cluster::topology::API_PORT;
 
+/// How often a part looks whether the machine still has its address.
+const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+
 /// The address from which this machine reaches these masters; without any, that of its default route, or its only one.
 pub fn own(masters: &[String]) -> Option<Ipv4Addr> {
-    masters.iter().find_map(|master| towards(master)).or_else(|| {
-        let links = nix::ifaddrs::getifaddrs().ok()?;
-        let addresses: Vec<_> = links.filter_map(|link| Some((link.interface_name, link.address?.as_sockaddr_in()?.ip()))).collect();
-        choose(&addresses, &std::fs::read_to_string("/proc/net/route").unwrap_or_default())
-    })
+    masters.iter().find_map(|master| towards(master)).or_else(|| choose(&links(), &routes()))
+}
+
+/// The address that has taken the place of `old`, if the machine has lost that. Only one with a route counts: while a cable is out, the only
+/// address may be Docker's.
+pub fn successor(old: IpAddr, masters: &[String]) -> Option<Ipv4Addr> {
+    UdpSocket::bind((old, 0)).err().filter(|error| error.kind() == std::io::ErrorKind::AddrNotAvailable)?;
+    masters.iter().find_map(|master| towards(master)).or_else(|| of_default_route(&links(), &routes()))
+}
+
+/// Runs a part that has found its address by itself, and ends by SIGTERM. When the machine gets another address, the part ends in order and the
+/// same command takes the place of this process.
+///
+/// # Errors
+/// The part's own.
+pub fn follow(address: IpAddr, masters: Vec<String>, part: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let (program, (moved, has_moved)) = (std::env::current_exe()?, std::sync::mpsc::channel());
+    std::thread::Builder::new().name("address".to_owned()).spawn(move || {
+        loop {
+            std::thread::park_timeout(LOOK_INTERVAL);
+            if let Some(new) = successor(address, &masters) {
+                tracing::warn!(old = %address, %new, "The machine has another address, starting again");
+                return moved.send(()).map(|()| kill(Pid::this(), Signal::SIGTERM));
+            }
+        }
+    })?;
+    part()?;
+    match has_moved.try_recv() {
+        Ok(()) => Err(Command::new(program).args(super::options::for_next_start()).exec().into()),
+        Err(_ended_for_good) => Ok(()),
+    }
+}
+
+fn links() -> Vec<(String, Ipv4Addr)> {
+    let links = nix::ifaddrs::getifaddrs().into_iter().flatten();
+    links.filter_map(|link| Some((link.interface_name, link.address?.as_sockaddr_in()?.ip()))).collect()
+}
+
+fn routes() -> String {
+    std::fs::read_to_string("/proc/net/route").unwrap_or_default()
 }
 
 /// Connecting a UDP socket asks the kernel for the route, and sends nothing.
@@ -26,18 +70,24 @@ fn towards(master: &str) -> Option<Ipv4Addr> {
 
 /// `routes` is the text of `/proc/net/route`.
 fn choose(addresses: &[(String, Ipv4Addr)], routes: &str) -> Option<Ipv4Addr> {
-    let usable: Vec<_> =
-        addresses.iter().filter(|(link, address)| link != "lo" && !link.starts_with("tri-") && !address.is_link_local()).collect();
-    let defaults = routes.lines().filter_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
-        [link, "00000000", _, _, _, _, metric, "00000000", ..] => {
-            Some((metric.parse::<u32>().ok()?, usable.iter().find(|(name, _)| name == link)?.1))
-        }
-        _ => None,
-    });
-    defaults.min().map(|(_, address)| address).or(match usable[..] {
+    of_default_route(addresses, routes).or(match usable(addresses).collect::<Vec<_>>()[..] {
         [(_, only)] => Some(*only),
         _ => None,
     })
+}
+
+fn usable(addresses: &[(String, Ipv4Addr)]) -> impl Iterator<Item = &(String, Ipv4Addr)> {
+    addresses.iter().filter(|(link, address)| link != "lo" && !link.starts_with("tri-") && !address.is_link_local())
+}
+
+fn of_default_route(addresses: &[(String, Ipv4Addr)], routes: &str) -> Option<Ipv4Addr> {
+    let defaults = routes.lines().filter_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [link, "00000000", _, _, _, _, metric, "00000000", ..] => {
+            Some((metric.parse::<u32>().ok()?, usable(addresses).find(|(name, _)| name == link)?.1))
+        }
+        _ => None,
+    });
+    defaults.min().map(|(_, address)| address)
 }
 
 /// The base address of a master, from a host, a host and port, or a URL.

@@ -1,7 +1,9 @@
 //! A master or a node on a machine of its own: what it writes down about itself, and how other verbs find it.
 
 pub mod address;
+pub mod backups;
 pub mod invitation;
+mod options;
 pub mod remove;
 pub mod service;
 
@@ -96,6 +98,9 @@ pub struct Part {
     pub sans: Vec<String>,
     /// The cgroup of a node's pods.
     pub cgroup_parent: Option<String>,
+    /// The TCP ports that it listens on.
+    #[serde(default)]
+    pub ports: Vec<u16>,
     /// systemd started it, by our unit.
     pub is_service: bool,
 }
@@ -188,12 +193,20 @@ impl Part {
         Ok(Client::new(Config { timeout: TIMEOUT, ..config })?)
     }
 
+    /// The master beside a node, if it is of the same cluster, at the one address that never changes.
+    fn local_master(&self) -> Option<String> {
+        let master = Self::find(self.data_dir.parent()?, Role::Server).ok()??;
+        let authority = std::fs::read_to_string(self.data_dir.join("pki/authority.pem")).ok()?;
+        let port = master.servers.first()?.rsplit_once(':')?.1;
+        (master.bundle().ok()?.cluster.certificate_pem == authority).then(|| format!("https://127.0.0.1:{port}"))
+    }
+
     /// How a node reaches the masters once it has its certificate.
     pub fn join(&self) -> Join {
         Join {
             node_name: self.name.clone(),
             addresses: vec![self.address],
-            servers: self.servers.clone(),
+            servers: self.local_master().into_iter().chain(self.servers.clone()).collect(),
             token: None,
             pki_dir: self.data_dir.join("pki"),
             user_agent: concat!("trierarch-agent/", env!("CARGO_PKG_VERSION")).to_owned(),

@@ -12,7 +12,7 @@ use crate::verbs::down;
 /// How long a process may take to end.
 const END_TIMEOUT: Duration = Duration::from_secs(30);
 /// What each role keeps in its directory. Anything else there is the user's.
-const OF_SERVER: &[&str] = &["store", "member.json", KUBECONFIG];
+const OF_SERVER: &[&str] = &["store", "member.json", KUBECONFIG, trierarch_controlplane::backups::FAILURE];
 const OF_AGENT: &[&str] = &["runtime", "containers", "pods", "logs", "memory", "network"];
 
 /// Ends its process, for good.

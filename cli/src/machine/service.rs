@@ -9,7 +9,7 @@ use serde_json::Value;
 use trierarch_client::JoinToken;
 use trierarch_controlplane::identity::pki::write_private;
 
-use super::{Part, Role};
+use super::{Part, Role, options};
 
 const SETTINGS: &str = "/etc/trierarch";
 /// The program of the package, which brings its own units.
@@ -35,12 +35,11 @@ fn setting(role: Role, extension: &str) -> PathBuf {
     Path::new(SETTINGS).join(role.verb()).with_extension(extension)
 }
 
-/// Makes this process's command line a service, and waits until the part is ready. `paths` are those that the command line names.
+/// Whether this process's command line can become a service. `paths` are those that it names.
 ///
 /// # Errors
-/// With the end of the service's log. A new service that fails is removed again; one that is only slow goes on.
-pub fn install(part: &Part, token: Option<&JoinToken>, paths: &[&Path]) -> anyhow::Result<()> {
-    let role = part.role;
+/// Why not.
+pub fn check(role: Role, paths: &[&Path]) -> anyhow::Result<()> {
     ensure!(nix::unistd::geteuid().is_root(), "--service needs root. Try: sudo trierarch {} ...", role.verb());
     ensure!(
         Path::new("/run/systemd/system").is_dir(),
@@ -49,8 +48,17 @@ pub fn install(part: &Part, token: Option<&JoinToken>, paths: &[&Path]) -> anyho
     if let Some(path) = paths.iter().find(|path| path.is_relative()) {
         bail!("a service starts in another directory: write {} as an absolute path", path.display());
     }
+    Ok(())
+}
+
+/// Makes this process's command line a service, and waits until the part is ready.
+///
+/// # Errors
+/// With the end of the service's log. A new service that fails is removed again; one that is only slow goes on.
+pub fn install(part: &Part, token: Option<&JoinToken>) -> anyhow::Result<()> {
+    let role = part.role;
     let is_new = !setting(role, "env").exists();
-    let mut options = kept_options(std::env::args_os().skip(2).map(|word| word.to_string_lossy().into_owned()));
+    let mut options = kept_options(options::for_next_start().into_iter().skip(1));
     options.push(format!("--token-file={}", setting(role, "token").display()));
     write(&setting(role, "env"), &environment(&options)?)?;
     if let Some(token) = token {
@@ -88,7 +96,9 @@ pub fn remove(role: Role) -> anyhow::Result<()> {
         return Ok(());
     }
     systemctl(&["disable", "--now", &unit(role)])?;
-    [setting(role, "env"), setting(role, "token"), own_unit_file(role)].iter().try_for_each(|path| crate::verbs::down::remove(path))?;
+    [setting(role, "env"), setting(role, "token"), setting(role, "s3"), own_unit_file(role)]
+        .iter()
+        .try_for_each(|path| crate::verbs::down::remove(path))?;
     let _the_other_role_stays = std::fs::remove_dir(SETTINGS);
     systemctl(&["daemon-reload"]).map(drop)
 }
@@ -145,17 +155,20 @@ async fn is_ready(part: &Part) -> anyhow::Result<bool> {
 }
 
 /// A command line without `--service`, and without its token, which every user could read in the list of processes.
-fn kept_options(mut words: impl Iterator<Item = String>) -> Vec<String> {
-    let mut kept = Vec::new();
-    while let Some(word) = words.next() {
-        match word.as_str() {
-            "--service" => {}
-            "--token" | "--token-file" => drop(words.next()),
-            joined if joined.starts_with("--token=") || joined.starts_with("--token-file=") => {}
-            _ => kept.push(word),
-        }
-    }
-    kept
+fn kept_options(words: impl Iterator<Item = String>) -> Vec<String> {
+    options::without(words, &["--service"], &["--token", "--token-file"])
+}
+
+/// Keeps the variables that lead to a bucket, for the unit. Without any, those from before stay.
+///
+/// # Errors
+/// Of the disk, or a value that a unit cannot take.
+pub fn keep_bucket_settings() -> anyhow::Result<()> {
+    let variables = std::env::vars_os().filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()));
+    let line =
+        |(name, value): (String, String)| Ok(format!("{}={}\n", word(&name)?, word(&value).ok().context(format!("cannot keep ${name}"))?));
+    let text: String = variables.filter(|(name, _)| name.starts_with("AWS_")).map(line).collect::<anyhow::Result<_>>()?;
+    if text.is_empty() { Ok(()) } else { write(&setting(Role::Server, "s3"), &text) }
 }
 
 /// `Spec:` systemd.exec, `EnvironmentFile=` (single quotes keep everything); systemd.service, "Command lines" (`$NAME` is split, quotes count).

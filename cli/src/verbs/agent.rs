@@ -13,6 +13,9 @@ use trierarch_images::{Auth, Mirror};
 
 use crate::machine::{self, Networks, Part, Role, address, service};
 
+/// Those of the streaming server and of DNS.
+const PORTS: [u16; 2] = [10250, 53];
+
 /// Arguments of `agent`.
 #[derive(clap::Args, Debug)]
 pub struct Args {
@@ -106,6 +109,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         servers: args.join.clone(),
         networks: args.networks.clone(),
         sans: Vec::new(),
+        ports: PORTS.to_vec(),
         cgroup_parent: Some(args.cgroup_parent.clone()),
         is_service: service::is_own(),
     };
@@ -114,12 +118,18 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     let images_dir = args.images_dir.unwrap_or_else(|| args.data_dir.join("images"));
     if args.service {
         super::up::check::nft()?;
-        service::install(&part, join.token.as_ref(), &[&args.data_dir, &images_dir, &args.resolv_conf])?;
+        super::health::warn(&part);
+        service::check(Role::Agent, &[&args.data_dir, &images_dir, &args.resolv_conf])?;
+        service::install(&part, join.token.as_ref())?;
         println!("Node {name} is ready at {address}. On a master, trierarch kubectl get nodes shows it.");
         return Ok(());
     }
     crate::data_dir::ready_for_node(&args.data_dir, &images_dir)?;
-    actix_rt::System::new().block_on(async move {
+    if !args.supervised {
+        super::health::warn(&part);
+    }
+    let (is_fixed, masters) = (args.address.is_some(), args.join.clone());
+    let node = async move {
         let identity = Identity::obtain(join).await?;
         if !args.supervised
             && let Err(error) = part.save()
@@ -159,5 +169,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         };
         trierarch_agent::run(config, shutdown).await?;
         Ok(())
-    })
+    };
+    let run = || actix_rt::System::new().block_on(node);
+    if is_fixed { run() } else { address::follow(address.into(), masters, run) }
 }

@@ -6,10 +6,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use trierarch_controlplane::backups::Target;
 use trierarch_controlplane::identity::pki;
 use trierarch_controlplane::master::{self, Extras, MasterConfig, Start};
 use trierarch_raft::OpenError;
 
+use crate::machine::backups::Backups;
 use crate::machine::{self, Networks, Part, Role, address, invitation, service};
 
 /// The exit code of a master whose store is damaged: starting it again does not help (`EX_DATAERR` of sysexits.h).
@@ -22,6 +24,8 @@ Examples:
   trierarch server --init --service         the first master of a new cluster; prints how others join
   trierarch server --service --join 10.0.0.1 --token tri-server...
                                             one more master
+  trierarch server --service --restore /backups --token tri-server...
+                                            a new cluster from the newest backup of a lost one
 
 A master runs no pods: for that, start trierarch agent beside it.")]
 pub struct Args {
@@ -87,6 +91,8 @@ pub struct Args {
     /// Take a snapshot of the store, and purge its log, after so many entries [default: 10000]
     #[arg(long, hide = true, requires = "experiments", value_parser = clap::value_parser!(u64).range(10..))]
     pub snapshot_after_entries: Option<u64>,
+    #[command(flatten)]
+    pub backups: Backups,
 }
 
 /// Runs the master until SIGTERM.
@@ -95,7 +101,7 @@ pub struct Args {
 /// What is in the way.
 pub fn run(args: Args) -> anyhow::Result<()> {
     let name = machine::name(args.name.as_deref())?;
-    let advertise = advertised(&args)?;
+    let (advertise, is_fixed) = (advertised(&args)?, given(&args).is_some());
     let part = Part {
         data_dir: std::path::absolute(&args.data_dir)?,
         role: Role::Server,
@@ -105,26 +111,44 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         networks: args.networks.clone(),
         sans: args.sans.clone(),
         cgroup_parent: None,
+        ports: vec![args.listen.port(), args.peer_listen.port()],
         is_service: service::is_own(),
     };
-    let is_first = args.init && !pki::bundle_path(&args.data_dir).exists();
+    let begins = args.init || args.backups.restore.is_some();
+    let is_first = begins && !pki::bundle_path(&args.data_dir).exists();
     let token = super::agent::token(args.token.as_deref(), args.token_file.as_deref())?;
     let start = match (args.init, args.join.is_empty(), token.clone()) {
         (true, ..) => Start::Init,
-        (false, false, Some(token)) => Start::Join { servers: args.join, token },
+        (false, false, Some(token)) => Start::Join { servers: args.join.clone(), token },
         (false, false, None) => {
             bail!("joining needs the cluster's server token: give --token-file or --token; trierarch join-token on a master prints it")
         }
         (false, true, _) => Start::Resume,
     };
     let images_dir = args.images_dir.unwrap_or_else(|| args.data_dir.join("images"));
-    if args.service {
-        service::install(&part, token.as_ref(), &[&args.data_dir, &images_dir])?;
-        return tell(&part, args.init);
+    let backups = args.backups.schedule()?;
+    if !args.supervised {
+        super::health::warn(&part);
     }
+    if args.service {
+        let mut paths = vec![args.data_dir.as_path(), &images_dir];
+        match backups.as_ref().map(|schedule| &schedule.target) {
+            Some(Target::Directory(path)) => paths.push(path),
+            Some(bucket) => {
+                super::block_on(bucket.list()).context("cannot use the bucket for backups")?;
+                service::keep_bucket_settings()?;
+            }
+            None => {}
+        }
+        service::check(Role::Server, &paths)?;
+        args.backups.restore(&args.data_dir, token.clone())?;
+        service::install(&part, token.as_ref())?;
+        return tell(&part, begins);
+    }
+    args.backups.restore(&args.data_dir, token)?;
     crate::data_dir::find_images(&images_dir)?;
     let mut extras =
-        Extras { dns_names: args.sans.iter().filter(|name| name.parse::<IpAddr>().is_err()).cloned().collect(), on_serving: None };
+        Extras { dns_names: args.sans.iter().filter(|name| name.parse::<IpAddr>().is_err()).cloned().collect(), backups, on_serving: None };
     if !args.supervised {
         extras.on_serving = Some(Box::new(move || {
             // what a service prints goes to the journal, which is no place for tokens
@@ -158,18 +182,26 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         experiments: args.experiments,
         snapshot_after_entries: args.snapshot_after_entries,
     };
-    master::run_with(config, extras).map_err(|error| match error.chain().find_map(|cause| cause.downcast_ref::<OpenError>()) {
+    let run = || master::run_with(config, extras);
+    let ended = if is_fixed { run() } else { address::follow(advertise, args.join, run) };
+    ended.map_err(|error| match error.chain().find_map(|cause| cause.downcast_ref::<OpenError>()) {
         Some(store) if store.is_damage() => super::Exit::saying(DAMAGED, &error),
         _ => error,
     })
 }
 
-/// The address that the other masters know this one by: it stays what it was, whichever routes the machine has today.
+fn given(args: &Args) -> Option<IpAddr> {
+    args.advertise.or(Some(args.listen.ip()).filter(|address| !address.is_unspecified()))
+}
+
+/// The address that the other masters know this one by: while the machine has it, it stays what it was, whichever routes there are today.
 fn advertised(args: &Args) -> anyhow::Result<IpAddr> {
-    let given = args.advertise.or(Some(args.listen.ip()).filter(|address| !address.is_unspecified()));
-    let before = || Some(Part::find(&args.data_dir, Role::Server).ok()??.address);
+    let before = || {
+        let old = Part::find(&args.data_dir, Role::Server).ok()??.address;
+        Some(address::successor(old, &args.join).map_or(old, IpAddr::V4))
+    };
     let found = || address::own(&args.join).map(IpAddr::V4);
-    given.or_else(before).or_else(found).context("this machine has no default route, and no address or several: give --advertise")
+    given(args).or_else(before).or_else(found).context("this machine has no default route, and no address or several: give --advertise")
 }
 
 /// Says what to do next.

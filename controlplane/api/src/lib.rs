@@ -17,6 +17,7 @@ pub mod merge;
 pub mod names;
 pub mod object;
 pub mod openapi;
+pub mod ping;
 pub mod problem;
 pub mod protobuf;
 pub mod quantity;

@@ -54,13 +54,23 @@ pub fn all(cluster: &Arc<dyn Cluster>, config: &Config, elected_at: Timestamp) -
 
 /// [`all`], by another clock.
 pub fn all_by(cluster: &Arc<dyn Cluster>, clock: &Clock, config: &Config, elected_at: Timestamp) -> Vec<Arc<dyn Controller>> {
+    all_hearing(cluster, node_lifecycle::Heard::new(Arc::clone(clock)), config, elected_at)
+}
+
+/// [`all`], for a caller that hears of nodes outside of the API, too.
+pub fn all_hearing(
+    cluster: &Arc<dyn Cluster>,
+    heard: node_lifecycle::Heard,
+    config: &Config,
+    elected_at: Timestamp,
+) -> Vec<Arc<dyn Controller>> {
     let registry = cluster.registry();
     vec![
         Arc::new(namespace::Namespaces::new(Arc::clone(&registry))),
         Arc::new(service_account::ServiceAccounts),
         Arc::new(root_ca::RootCa::new(config.root_ca_pem.clone())),
         Arc::new(node_ipam::NodeIpam::new(&config.cluster_cidr, config.node_mask)),
-        Arc::new(node_lifecycle::NodeLifecycle::new(Arc::clone(clock), config.node_grace, elected_at)),
+        Arc::new(node_lifecycle::NodeLifecycle::hearing(heard, config.node_grace, elected_at)),
         Arc::new(taint_eviction::TaintEviction),
         Arc::new(replica_set::ReplicaController::new(replica_set::Flavour::ReplicaSet)),
         Arc::new(replica_set::ReplicaController::new(replica_set::Flavour::ReplicationController)),

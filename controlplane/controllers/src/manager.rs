@@ -20,7 +20,7 @@ pub struct Config {
     pub node_mask: u8,
     /// PEM that clients verify the API server by; published as `kube-root-ca.crt`.
     pub root_ca_pem: String,
-    /// A node is lost when it has not renewed its Lease for this long.
+    /// A node is lost when it has given no sign of life for this long.
     pub node_grace: Duration,
     /// Finished pods beyond this number are removed, oldest first.
     pub terminated_pods_max: usize,

@@ -20,8 +20,8 @@ use super::authority::{LEAF_LIFETIME, Leaf, LeafRequest, Usage};
 use super::bundle::Bundle;
 use super::presented::Presented;
 
-/// Certificates are looked at at least so often: by the wall clock, which goes on while a machine sleeps.
-const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(3600);
+/// Certificates are looked at at least so often: the wall clock may be set, and goes on while a machine sleeps.
+const LOOK_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// An administrator must act when an authority has no more left than this: nothing renews those by itself.
 const AUTHORITY_WARNING: SignedDuration = SignedDuration::from_hours(24 * 180);
 
@@ -136,9 +136,10 @@ impl Pki {
         Ok(())
     }
 
-    /// Whether this master's certificates should be renewed by now.
+    /// Whether this master's certificates should be renewed by now. So should those from the future, after the clock was set back.
     pub fn is_due(&self, now: Timestamp) -> bool {
-        now >= **self.issued.load() + self.names.lifetime * 2 / 3
+        let issued = **self.issued.load();
+        !(issued..issued + self.names.lifetime * 2 / 3).contains(&now)
     }
 
     /// How often to look whether they are due: often enough that a busy machine misses none.

@@ -9,6 +9,7 @@
 //! to fetch.
 
 pub mod agreed;
+mod arrivals;
 mod names;
 mod peers;
 #[cfg(test)]
@@ -40,7 +41,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// How soon a push hears that there is no majority any more.
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
-/// How often this master's store is looked at for what was named there directly.
+/// This master's store is looked at no more often than this for what was named there directly.
 const CLAIMS_INTERVAL: Duration = Duration::from_secs(1);
 /// So many of them are agreed on at once.
 const CLAIMS_AT_ONCE: usize = 256;
@@ -202,7 +203,8 @@ impl Replication {
         Ok(())
     }
 
-    async fn tell_all(&self) -> anyhow::Result<()> {
+    /// Says whether there was any.
+    async fn tell_all(&self) -> anyhow::Result<bool> {
         let claims = self.on_disk(|images| images.claims()).await?;
         // they stay where they are until there is a majority
         if !claims.is_empty() && self.raft.status().no_quorum.is_none() {
@@ -210,7 +212,7 @@ impl Replication {
                 self.tell(claims).await?;
             }
         }
-        Ok(())
+        Ok(!claims.is_empty())
     }
 
     /// Returns when another master holds the content too; at once when there is no other.
@@ -299,12 +301,29 @@ impl Replication {
     async fn keep_names(&self) {
         let cluster = self.cluster.clone();
         told(self.on_disk(move |images| images.serve_cluster(&cluster)).await, "Could not note the names that were here before");
-        let every = |period| {
-            let mut ticks = interval(period);
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-            ticks
-        };
-        let (mut claims, mut all) = (every(CLAIMS_INTERVAL), every(REPAIR_INTERVAL));
+        tokio::select! {
+            () = self.follow_names() => {}
+            () = self.follow_claims() => {}
+        }
+    }
+
+    async fn follow_claims(&self) {
+        let mut arrivals = None;
+        loop {
+            arrivals = arrivals.or_else(|| arrivals::Arrivals::watch(&self.images.claims_dir()));
+            let found = self.tell_all().await;
+            let idle = arrivals.take_if(|_| matches!(found, Ok(false)));
+            told(found, "Could not tell the other masters of an image that was named here");
+            tokio::time::sleep(CLAIMS_INTERVAL).await;
+            if let Some(arrivals) = idle {
+                arrivals.first().await;
+            }
+        }
+    }
+
+    async fn follow_names(&self) {
+        let mut all = interval(REPAIR_INTERVAL);
+        all.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // the first tick is at once, when a master has better things to do
         all.tick().await;
         loop {
@@ -326,7 +345,6 @@ impl Replication {
                         Err(WatchError::Compacted { .. }) => break,
                         Err(WatchError::Closed) => return,
                     },
-                    _ = claims.tick() => told(self.tell_all().await, "Could not tell the other masters of an image that was named here"),
                     _ = all.tick() => {
                         // finds what is missing, too
                         self.missing.notify_one();

@@ -9,6 +9,7 @@
 
 #![allow(clippy::print_stdout, reason = "a test runner talks to people")]
 
+mod changes;
 mod lan;
 mod upgrade;
 
@@ -42,12 +43,16 @@ const STEPS: &[(&str, Step)] = &[
     ("machines_are_added_by_ssh", by_ssh),
     ("images_come_from_any_computer_with_the_right", images),
     ("health_names_cures_and_support_packs_no_secret", health),
+    ("the_leaders_clock_jumps_and_no_pod_moves", changes::clock_of_the_leader),
+    ("a_machine_sleeps_and_comes_back", changes::sleep),
+    ("a_machine_gets_another_address", changes::address),
     ("the_first_machine_is_lost_and_replaced_under_load", loss),
     ("a_node_boots_without_the_master_that_it_joined_by", reboot),
     ("a_new_package_leaves_pods_alone", new_package),
     ("a_name_that_was_given_away_is_not_used_twice", name_given_away),
     ("machines_leave_and_nothing_stays", leave),
     ("a_backup_becomes_a_cluster_on_empty_machines", restore),
+    ("a_single_machine_outlives_its_address_and_its_certificates", changes::alone),
 ];
 
 fn main() -> Result<ExitCode> {
@@ -129,7 +134,7 @@ fn package(lan: &mut Lan) -> Result<()> {
 fn printed_commands(_: &mut Lan) -> Result<()> {
     let printed = on(1, "trierarch server --init --service --san api.test --pod-cidr 10.200.0.0/16")?;
     ensure!(printed.contains(&on(1, "trierarch join-token")?), "join-token prints something else than {printed}");
-    on(2, command(&printed, "trierarch server")?)?;
+    on(2, &format!("{} --backup-to /media/backups --backup-every 5s --backup-keep 2", command(&printed, "trierarch server")?))?;
     for number in [1, 2] {
         on(number, command(&printed, "trierarch agent")?)?;
         on(number, "journalctl >seen; cat /proc/[0-9]*/cmdline >>seen || true; ! grep -a 'tri-[sa][a-z]*[.][0-9a-f]' seen")?;
@@ -145,6 +150,7 @@ fn mistakes(_: &mut Lan) -> Result<()> {
     refused(5, &agent.replace(&token(agent), &token(server)), "is the masters' secret")?;
     refused(5, &server.replace(&token(server), &token(agent)), "admits nodes")?;
     refused(5, &format!("{agent} --name m2"), "the name m2 is taken")?;
+    refused(5, &format!("{server} --listen 0.0.0.0:22"), "port 22: sshd (process")?;
     refused(5, &expired, "has expired")?;
     on(5, "test ! -e /etc/trierarch; ! systemctl is-active trierarch-agent trierarch-server").map(drop)
 }
@@ -163,7 +169,10 @@ fn by_ssh(_: &mut Lan) -> Result<()> {
     demo(1)?;
     on(1, &kubectl("scale deployment/hello --replicas 8"))?;
     on(1, &kubectl("rollout status deployment/hello"))?;
-    // one node's port leads to the pods of all
+    one_port_leads_to_all_pods()
+}
+
+fn one_port_leads_to_all_pods() -> Result<()> {
     soon(5, r"for _ in $(seq 80); do exec 3<>/dev/tcp/10.157.0.4/30080; printf 'GET / HTTP/1.0\r\n\r\n' >&3; grep Hello <&3; done | sort -u | wc -l | grep -x 8").map(drop)
 }
 
@@ -197,7 +206,9 @@ fn images(_: &mut Lan) -> Result<()> {
 
 fn health(_: &mut Lan) -> Result<()> {
     soon(1, "trierarch health | grep -cE '^ok +(master|node)' | grep -x 7")?;
-    on(4, "trierarch health | grep -E '^ok +node m4'")?;
+    on(4, "trierarch health | grep -cE '^ok +(node m4|inotify watches|port 10250)' | grep -x 3")?;
+    // nodes that answer the leader's pings write seldom
+    soon(1, &kubectl("get leases -n kube-node-lease -o 'jsonpath={.items[*].spec.leaseDurationSeconds}' | grep -x '40 40 40 40'"))?;
     refused(
         4,
         "trap 'echo 1 >$file' EXIT; file=/proc/sys/net/ipv4/ip_forward; echo 0 >$file; trierarch health >&2",
@@ -275,7 +286,11 @@ fn name_given_away(_: &mut Lan) -> Result<()> {
 }
 
 fn leave(_: &mut Lan) -> Result<()> {
-    on(2, "trierarch raft backup /media/backup; trierarch join-token | grep -o 'tri-server.*' >/media/token")?;
+    on(2, "trierarch join-token | grep -o 'tri-server.*' >/media/token")?;
+    soon(2, "rm -rf /media/kept; cp -a /media/backups /media/kept; stat -c %a /media/kept/* | xargs | grep -x '600 600'")?;
+    soon(2, "rm -rf /media/backups; set -C; : >/media/backups")?;
+    soon(2, "if trierarch health >said; then exit 1; fi; grep 'FAILED *backups: .*Not a directory' said")?;
+    on(3, r"sed -i 's/10.157.0.3\b/10.157.0.33/' bare")?;
     on(4, "trierarch leave --force")?;
     let pod = r#"{"spec": {"nodeName": "m2", "volumes": [{"name": "v", "hostPath": {"path": "/srv"}}],
         "containers": [{"name": "files", "image": "hello:1", "volumeMounts": [{"name": "v", "mountPath": "/v", "subPath": "own"}]}]}}"#;
@@ -293,11 +308,16 @@ fn leave(_: &mut Lan) -> Result<()> {
 }
 
 fn restore(_: &mut Lan) -> Result<()> {
-    let printed = on(3, "trierarch raft restore /media/backup --data-dir /var/lib/trierarch/server --token-file /media/token")?;
-    on(3, &format!("{} --san api.test --pod-cidr 10.200.0.0/16", command(&printed, "trierarch server")?))?;
-    on(4, &format!("{} --name new", command(&on(3, "trierarch join-token")?, "trierarch agent")?))?;
+    let restore = "trierarch server --service --restore /media/kept --san api.test --pod-cidr 10.200.0.0/16";
+    refused(3, restore, "give --token-file")?;
+    let printed = on(4, &format!("{restore} --new-identity"))?;
+    on(4, &format!("{}; trierarch kubectl get deployment hello; trierarch leave --force", command(&printed, "export KUBECONFIG")?))?;
+    ensure!(!printed.contains(on(4, "cat /media/token")?.trim()), "the token is the old one");
+
+    let printed = on(3, &format!("{restore} --token-file /media/token"))?;
+    on(3, &format!("{} --name new", command(&printed, "trierarch agent")?))?;
     // with the credentials from before; a backup holds no images
-    let before = "export KUBECONFIG=/media/kubeconfig TRIERARCH_DATA_DIR=$HOME/images; sed -i s/api.test/10.157.0.3/ $KUBECONFIG";
+    let before = "export KUBECONFIG=/media/kubeconfig TRIERARCH_DATA_DIR=$HOME/images; sed -i s/api.test/10.157.0.33/ $KUBECONFIG";
     on(
         4,
         &format!(
@@ -305,6 +325,6 @@ fn restore(_: &mut Lan) -> Result<()> {
         ),
     )?;
     // while most nodes are silent, no pod is evicted
-    on(3, &kubectl("delete node m2 m3 m4"))?;
+    on(3, &kubectl("delete node m2 m3 m4 --ignore-not-found"))?;
     soon(3, &kubectl(&format!("{PODS} | grep -c '^new .*://' | grep -x 8"))).map(drop)
 }

@@ -411,6 +411,9 @@ impl Node {
     /// The route through the tunnel, with everything it needs in place.
     fn tunnel_to(&mut self, peer: &Peer) -> Result<Route, NetlinkError> {
         let own = plan::tunnel_address(self.config.pod_cidr);
+        if let Some(of_former_address) = self.links.find(TUNNEL)?.filter(|link| link.mac != Some(plan::tunnel_mac(self.config.node_ip))) {
+            self.links.delete(of_former_address.index)?;
+        }
         if self.links.find(TUNNEL)?.is_none() {
             let mtu = self.uplink.as_ref().map_or(1500, |(_, link)| link.mtu) - TUNNEL_OVERHEAD_BYTES;
             self.links.create_vxlan(&Vxlan {

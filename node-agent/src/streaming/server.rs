@@ -21,6 +21,7 @@ use tokio::io::{AsyncReadExt, AsyncSeekExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
+use trierarch_api::ping;
 use trierarch_client::Reflector;
 use trierarch_runtime::{ContainerState, ContainerStatus};
 
@@ -32,6 +33,7 @@ use crate::config::AgentConfig;
 use crate::kubelet::context::Context;
 use crate::kubelet::pod_status::container_id;
 use crate::kubelet::runs;
+use crate::pings::Pings;
 use crate::run::AgentError;
 
 /// Who may come in: masters, whose certificates are in this group, and any other client that is allowed everything.
@@ -51,6 +53,7 @@ type Body = BoxBody<Bytes, Infallible>;
 pub struct Listener {
     tcp: TcpListener,
     tls: TlsAcceptor,
+    pub(crate) pings: Pings,
 }
 
 /// Opens the streaming port.
@@ -68,17 +71,18 @@ pub async fn bind(config: &AgentConfig) -> Result<Listener, AgentError> {
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     let address = config.streaming_address;
     let tcp = TcpListener::bind(address).await.map_err(|source| AgentError::Streaming { address, source })?;
-    Ok(Listener { tcp, tls: TlsAcceptor::from(Arc::new(tls)) })
+    Ok(Listener { tcp, tls: TlsAcceptor::from(Arc::new(tls)), pings: Pings::default() })
 }
 
 struct Server {
     context: Arc<Context>,
     pods: Reflector<Pod>,
+    pings: Pings,
 }
 
 /// Serves for ever.
 pub async fn serve(context: Arc<Context>, pods: Reflector<Pod>, listener: Listener) {
-    let server = Arc::new(Server { context, pods });
+    let server = Arc::new(Server { context, pods, pings: listener.pings });
     let strangers = Arc::new(Semaphore::new(STRANGERS_MAX));
     loop {
         let Ok(stranger) = Arc::clone(&strangers).acquire_owned().await else { return };
@@ -181,6 +185,7 @@ impl Server {
         let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
         match parts.as_slice() {
             ["healthz" | "livez" | "readyz"] => text(StatusCode::OK, "ok"),
+            ["ping"] if request.headers().get("upgrade").is_some_and(|protocol| protocol == ping::PROTOCOL) => self.ping(request),
             ["pods"] => {
                 let items: Vec<_> = self.pods.objects().values().map(|p| serde_json::to_value(&**p).unwrap_or_default()).collect();
                 json_answer(&json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
@@ -202,6 +207,18 @@ impl Server {
             ["portForward", namespace, pod, ..] => self.forward(namespace, pod, request).await,
             _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
         }
+    }
+
+    fn ping(&self, request: Request<Incoming>) -> Response<Body> {
+        let pings = self.pings.clone();
+        tokio::spawn(async move {
+            if let Err(error) = hyper::upgrade::on(request).await.map_err(std::io::Error::other).and_then(|upgraded| pings.take(upgraded)) {
+                tracing::debug!(%error, "Could not upgrade a connection");
+            }
+        });
+        let mut answer = text(StatusCode::SWITCHING_PROTOCOLS, "");
+        answer.headers_mut().insert("upgrade", http::HeaderValue::from_static(ping::PROTOCOL));
+        answer
     }
 
     fn pod(&self, namespace: &str, name: &str) -> Option<Arc<Pod>> {

@@ -9,6 +9,7 @@ use serde_json::Value;
 use trierarch_client::Client;
 
 use super::checks::{self, Check, Outcome};
+use super::kernel;
 use crate::machine::{Part, Role};
 use crate::verbs::raft::reach::Reach;
 
@@ -42,9 +43,19 @@ pub async fn all(data_dir: &Path) -> Vec<Check> {
     checks
 }
 
+/// What a part may run short of, whether it runs or not.
+pub(super) fn limits(part: &Part) -> Vec<Check> {
+    let mut checks = part.data_dir.ancestors().find(|path| path.exists()).map(disk).unwrap_or_default();
+    checks.extend(kernel::all(part));
+    checks
+}
+
 fn of_part(part: &Part) -> Vec<Check> {
     let verb = part.role.verb();
-    let mut checks = disk(&part.data_dir);
+    let mut checks = limits(part);
+    if let Ok(why) = std::fs::read_to_string(part.data_dir.join(trierarch_controlplane::backups::FAILURE)) {
+        checks.push(Outcome::failure(why, "make --backup-to writable: it is tried again every minute").of("backups"));
+    }
     match part.process() {
         Some(process) => {
             checks.push(Outcome::Good.of(format!("trierarch {verb}")));
@@ -61,7 +72,7 @@ fn of_part(part: &Part) -> Vec<Check> {
     }
     if UdpSocket::bind((part.address, 0)).is_err() {
         let cure = match part.role {
-            Role::Server => "unless it is forwarded here: give it back, or trierarch leave --force and join again",
+            Role::Server => "unless it is forwarded here: restart trierarch server, without --advertise or with the new one",
             Role::Agent => "restart trierarch agent, without --address or with the new one",
         };
         checks.push(
@@ -76,7 +87,7 @@ fn of_part(part: &Part) -> Vec<Check> {
                 .map_or_else(|error| Outcome::failure("pods cannot run", format!("{error:#}")), |()| Outcome::Good)
                 .of("nftables and cgroups"),
         );
-        let forwards = number("/proc/sys/net/ipv4/ip_forward") == Some(1);
+        let forwards = kernel::sysctl("net.ipv4.ip_forward") == Some(1);
         checks.push(
             if forwards { Outcome::Good } else { Outcome::failure("pods reach nothing", "sysctl net.ipv4.ip_forward=1") }.of("forwarding"),
         );
@@ -104,10 +115,6 @@ fn open_files(pid: i32) -> Option<Outcome> {
     let most = limits.lines().find_map(|line| line.strip_prefix("Max open files"))?.split_whitespace().next()?.parse().ok()?;
     let used = std::fs::read_dir(format!("/proc/{pid}/fd")).ok()?.count() as u64;
     Some(checks::limit(used, most, "raise LimitNOFILE of its unit, or ulimit -n"))
-}
-
-fn number(path: &str) -> Option<u64> {
-    std::fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
 async fn cluster(reach: &Reach, checks: &mut Vec<Check>) -> anyhow::Result<()> {

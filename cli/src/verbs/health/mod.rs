@@ -2,6 +2,7 @@
 
 mod checks;
 pub mod gather;
+mod kernel;
 
 use std::path::PathBuf;
 
@@ -14,6 +15,13 @@ pub struct Args {
     /// Where this machine's master, node or cluster is kept
     #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
     pub data_dir: PathBuf,
+}
+
+/// Tells the limits that a part which is about to start is close to.
+pub fn warn(part: &crate::machine::Part) {
+    for check in gather::limits(part).iter().filter(|check| check.outcome != Outcome::Good) {
+        eprintln!("{check}");
+    }
 }
 
 /// Prints the checks.

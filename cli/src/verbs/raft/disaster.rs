@@ -4,7 +4,7 @@ use std::io::{IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, bail};
-use trierarch_controlplane::disaster::{self, Identity};
+use trierarch_controlplane::disaster;
 use trierarch_raft::recover::Survivor;
 use trierarch_raft::restore::REVISIONS_SKIPPED;
 
@@ -55,13 +55,7 @@ pub struct RecoverArgs {
 /// The backup is of no use, or the directory is taken.
 pub fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
     let token = if args.new_identity { None } else { crate::verbs::agent::token(args.token.as_deref(), args.token_file.as_deref())? };
-    let identity = match (token, args.new_identity) {
-        (_, true) => Identity::New,
-        (Some(token), false) => Identity::Kept(token),
-        (None, false) => bail!(
-            "the backup holds the cluster's keys, encrypted under its server join token: give --token-file. If the token is lost: --new-identity"
-        ),
-    };
+    let identity = crate::machine::backups::identity(token, args.new_identity)?;
     let mut progress = Progress::new("Restoring:");
     let header = disaster::restore(&args.file, &args.data_dir, &identity, &mut |done, total| progress.show(done, Some(total)))?;
     drop(progress);

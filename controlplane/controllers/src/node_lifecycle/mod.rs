@@ -17,30 +17,48 @@ pub use plan::{Watched, evictions_stop, plan};
 
 use crate::action::Plan;
 use crate::clock::Clock;
-use crate::pod_facts::condition;
+use crate::pod_facts::{condition, is_ready};
 use crate::resources::{LEASES, NODES, PODS};
 use crate::runner::{Context, Controller};
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-/// The controller of nodes' health. It remembers when it last heard of each node, by its own clock: clocks of nodes may differ.
-pub struct NodeLifecycle {
+/// When each node last gave a sign of life, by the leader's clock: clocks of nodes may differ. Clones share it.
+#[derive(Clone)]
+pub struct Heard {
     clock: Clock,
+    last: Arc<Mutex<HashMap<String, Timestamp>>>,
+}
+
+impl Heard {
+    pub fn new(clock: Clock) -> Self {
+        Self { clock, last: Arc::default() }
+    }
+
+    /// Notes that a node lives.
+    pub fn of(&self, node: &str) {
+        let now = (self.clock)();
+        self.last.lock().insert(node.to_owned(), now);
+    }
+}
+
+/// The controller of nodes' health.
+pub struct NodeLifecycle {
     grace: Duration,
     elected_at: Timestamp,
-    heard: Mutex<HashMap<String, Timestamp>>,
+    heard: Heard,
     silent: Mutex<HashMap<String, ()>>,
 }
 
 impl NodeLifecycle {
     /// A node is lost after `grace` without a sign of life; nobody is blamed for silence before `elected_at`.
     pub fn new(clock: Clock, grace: Duration, elected_at: Timestamp) -> Self {
-        Self { clock, grace, elected_at, heard: Mutex::default(), silent: Mutex::default() }
+        Self::hearing(Heard::new(clock), grace, elected_at)
     }
 
-    fn heard_of(&self, node: &str) {
-        let now = (self.clock)();
-        self.heard.lock().insert(node.to_owned(), now);
+    /// The same, with the signs of life that the caller notes in `heard` beside those in the API.
+    pub fn hearing(heard: Heard, grace: Duration, elected_at: Timestamp) -> Self {
+        Self { grace, elected_at, heard, silent: Mutex::default() }
     }
 }
 
@@ -69,7 +87,7 @@ impl Controller for NodeLifecycle {
             if let Some(lease) = new.filter(|lease| lease.namespace == LEASE_NAMESPACE)
                 && old.is_none_or(|old| old.value()["spec"]["renewTime"] != lease.value()["spec"]["renewTime"])
             {
-                self.heard_of(&lease.name);
+                self.heard.of(&lease.name);
                 // the rest of the time its own timer looks after it
                 if self.silent.lock().contains_key(&lease.name) {
                     keys.push(ObjectKey::new(NODES, "", &lease.name));
@@ -79,12 +97,12 @@ impl Controller for NodeLifecycle {
             match (old, new) {
                 (_, Some(node)) => {
                     if old.is_none_or(|old| is_heartbeat(old, node)) {
-                        self.heard_of(&node.name);
+                        self.heard.of(&node.name);
                     }
                     keys.push(node.key());
                 }
                 (Some(node), None) => {
-                    self.heard.lock().remove(&node.name);
+                    self.heard.last.lock().remove(&node.name);
                     self.silent.lock().remove(&node.name);
                     // fewer nodes: the share of silent ones has changed
                     keys.extend(self.all(view));
@@ -104,7 +122,7 @@ impl Controller for NodeLifecycle {
 
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
         let Some(node) = context.view.get(&NODES, "", &key.name) else { return Plan::nothing() };
-        let heard = *self.heard.lock().entry(key.name.clone()).or_insert(self.elected_at);
+        let heard = *self.heard.last.lock().entry(key.name.clone()).or_insert(self.elected_at);
         let silent_for = Duration::try_from(context.now.duration_since(heard)).unwrap_or_default();
         let silent = silent_for >= self.grace;
         if silent {
@@ -112,10 +130,11 @@ impl Controller for NodeLifecycle {
         } else {
             self.silent.lock().remove(&key.name);
         }
-        let nodes = context.view.list(&NODES, None);
+        // every node is looked at all the time, so all the others only where they matter
+        let evictions_stop = (silent || !is_ready(&node.value())) && evictions_stop(&context.view.list(&NODES, None));
         let pods: Vec<Arc<Object>> =
             if silent { context.view.by_term(&PODS, None, &IndexTerm::Node(key.name.clone())) } else { Vec::new() };
-        let mut plan = plan(&Watched { node: &node, silent, pods: &pods, evictions_stop: evictions_stop(&nodes) }, context.now);
+        let mut plan = plan(&Watched { node: &node, silent, pods: &pods, evictions_stop }, context.now);
         // a silent node is looked at again because the others may come back, and evictions begin
         plan.look_again_in(if silent { self.grace } else { self.grace - silent_for });
         plan

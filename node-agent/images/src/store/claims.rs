@@ -61,7 +61,7 @@ impl Store {
         if before.as_ref().is_some_and(|agreed| agreed.cluster == cluster) {
             return Ok(());
         }
-        let directory = self.path("claims");
+        let directory = self.claims_dir();
         fs::create_dir_all(&directory).during("create", &directory)?;
         for record in self.names()? {
             let path = self.claim_path(&record.name);
@@ -118,8 +118,13 @@ impl Store {
         Ok(claims)
     }
 
+    /// The directory into which each new claim is moved.
+    pub fn claims_dir(&self) -> std::path::PathBuf {
+        self.path("claims")
+    }
+
     pub(crate) fn claim_records(&self) -> Result<Records<Claim>, StoreError> {
-        Ok(if_there(records(&self.path("claims")))?.unwrap_or_default())
+        Ok(if_there(records(&self.claims_dir()))?.unwrap_or_default())
     }
 
     /// What was done to this name and the cluster has not heard of.
@@ -199,7 +204,7 @@ impl Store {
     }
 
     fn claim_path(&self, name: &Reference) -> PathBuf {
-        self.path("claims").join(Digest::of(name.to_string().as_bytes()).hex())
+        self.claims_dir().join(Digest::of(name.to_string().as_bytes()).hex())
     }
 
     fn write_claim(&self, claim: &Claim) -> Result<(), StoreError> {

@@ -1,6 +1,6 @@
 //! The real system calls. The only file of this crate with `unsafe` (the shim has its own).
 
-#![expect(unsafe_code, reason = "descriptors that arrive in messages, terminals and loop devices have no safe interface")]
+#![expect(unsafe_code, reason = "descriptors that arrive in messages, terminals, page tables and loop devices have no safe interface")]
 
 use std::fs::File;
 use std::io::{Error, IoSlice, IoSliceMut, Result, Write};
@@ -35,6 +35,33 @@ fn timeout_of(timeout: Option<Duration>) -> PollTimeout {
 /// A unix socket address below a directory whose path may be longer than such addresses.
 fn address(dir: &File) -> Result<UnixAddr> {
     Ok(UnixAddr::new(format!("/proc/self/fd/{}/shim.sock", dir.as_raw_fd()).as_str())?)
+}
+
+/// Takes the code and constants of this program out of the process's page tables. They stay in the page cache, where the kernel finds them again
+/// when they are used, and takes them first when memory is short.
+///
+/// # Errors
+/// `/proc` cannot be read, or the pages are locked.
+pub fn unmap_program() -> Result<()> {
+    let (program, maps) = (std::env::current_exe()?, std::fs::read_to_string("/proc/self/smaps")?);
+    for (start, end) in unchanged_mappings(&maps, &program.to_string_lossy()) {
+        let Some(address) = std::ptr::NonNull::new(std::ptr::without_provenance_mut(start)) else { continue };
+        // SAFETY: `unchanged_mappings` names only read-only mappings of the program's file without a private page, which are never unmapped or
+        // made writable, so the next access reads the same bytes. No safe interface takes an address.
+        unsafe { nix::sys::mman::madvise(address, end - start, nix::sys::mman::MmapAdvise::MADV_DONTNEED) }?;
+    }
+    Ok(())
+}
+
+/// `Spec:` proc_pid_smaps(5). What the loader has relocated is read-only too, but has pages of its own, in memory or in swap.
+fn unchanged_mappings(smaps: &str, file: &str) -> Vec<(usize, usize)> {
+    let unchanged = |mapping: &str| {
+        let head = mapping.lines().find(|line| line.ends_with(file) && (line.contains(" r--p ") || line.contains(" r-xp ")))?;
+        let is_zero = |field: &str| mapping.lines().any(|line| line.split_whitespace().eq([field, "0", "kB"]));
+        let (start, end) = head.split(' ').next()?.split_once('-').filter(|_| is_zero("Anonymous:") && is_zero("Swap:"))?;
+        usize::from_str_radix(start, 16).ok().zip(usize::from_str_radix(end, 16).ok())
+    };
+    smaps.split("\nVmFlags:").filter_map(unchanged).collect()
 }
 
 /// `struct loop_info64` of `linux/loop.h`.
@@ -251,5 +278,23 @@ impl super::Sys for Linux {
 
     fn write_cgroup(&self, path: &Path, value: &str) -> Result<()> {
         std::fs::write(path, value)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_pages_that_the_file_has_too_are_unmapped() {
+        let rows = [
+            ("1-2 r-xp", "/p", 0, 0),
+            ("2-3 r--p", "/p", 4, 0),
+            ("3-4 r--p", "/p", 0, 4),
+            ("4-5 rw-p", "/p", 0, 0),
+            ("5-6 r-xp", "/q", 0, 0),
+        ];
+        let text =
+            rows.map(|(head, file, own, swap)| format!("{head} 0 0:0 1 {file}\nAnonymous:  {own} kB\nSwap:  {swap} kB\nVmFlags: rd\n"));
+        assert_eq!(super::unchanged_mappings(&text.concat(), "/p"), [(1, 2)]);
+        super::unmap_program().unwrap();
     }
 }

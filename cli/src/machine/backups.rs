@@ -1,0 +1,77 @@
+//! A master's options about backups: to save them on a schedule, and to begin with one.
+
+use std::num::NonZeroUsize;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, bail, ensure};
+use trierarch_client::JoinToken;
+use trierarch_controlplane::backups::{Schedule, Target};
+use trierarch_controlplane::disaster::{self, Identity};
+
+use crate::verbs::block_on;
+
+#[derive(clap::Args, Debug)]
+#[command(next_help_heading = "Backups")]
+pub struct Backups {
+    /// Save backups to this directory, or to s3://BUCKET/PREFIX with the variables AWS_*
+    #[arg(long, value_name = "TARGET")]
+    pub backup_to: Option<String>,
+    /// How often
+    #[arg(long, requires = "backup_to", default_value = "6h", value_parser = crate::kubectl::duration::parse)]
+    pub backup_every: Duration,
+    /// How many of this master's backups stay
+    #[arg(long, requires = "backup_to", default_value = "28")]
+    pub backup_keep: NonZeroUsize,
+    /// Begin a new cluster from this backup, or from the newest one in a directory or below s3://BUCKET/PREFIX; needs the old server token
+    #[arg(long, value_name = "SOURCE", conflicts_with_all = ["init", "join"])]
+    pub restore: Option<String>,
+    /// The old token is lost: make new authorities and keys. Every kubeconfig, agent and pod needs new credentials then
+    #[arg(long, requires = "restore")]
+    pub new_identity: bool,
+}
+
+impl Backups {
+    /// # Errors
+    /// The target or the interval cannot be used.
+    pub fn schedule(&self) -> anyhow::Result<Option<Schedule>> {
+        let Some(target) = &self.backup_to else { return Ok(None) };
+        ensure!(self.backup_every >= Duration::from_secs(1), "--backup-every takes 1s or more");
+        Ok(Some(Schedule { target: Target::open(target)?, every: self.backup_every, keep: self.backup_keep }))
+    }
+
+    /// Makes the master's directory from the backup, if one is named.
+    ///
+    /// # Errors
+    /// The backup is of no use, or the directory is taken.
+    pub fn restore(&self, data_dir: &Path, token: Option<JoinToken>) -> anyhow::Result<()> {
+        let Some(source) = &self.restore else { return Ok(()) };
+        let (identity, target) = (identity(token, self.new_identity)?, Target::open(source)?);
+        // on the disk that has to hold it anyway
+        let data_dir = std::path::absolute(data_dir)?;
+        let scratch = tempfile::tempdir_in(data_dir.ancestors().find(|path| path.is_dir()).unwrap_or(&data_dir))?;
+        let file = block_on(target.fetch(&scratch.path().join("backup"))).with_context(|| format!("cannot read {source}"))?;
+        let header = disaster::restore(&file, &data_dir, &identity, &mut |_, _| ())?;
+        let credentials = if self.new_identity { "Only the credentials below are valid" } else { "The old credentials stay valid" };
+        println!(
+            "Restored the cluster as it was at {:.0}. {credentials}.\n\
+             Push your images again, and kubectl delete node those that will not come back.",
+            jiff::Timestamp::from_millisecond(header.time_unix_ms)?
+        );
+        Ok(())
+    }
+}
+
+/// Whose keys a restored cluster gets.
+///
+/// # Errors
+/// The user has said neither.
+pub fn identity(token: Option<JoinToken>, is_new: bool) -> anyhow::Result<Identity> {
+    match (token, is_new) {
+        (_, true) => Ok(Identity::New),
+        (Some(token), false) => Ok(Identity::Kept(token)),
+        (None, false) => bail!(
+            "the backup holds the cluster's keys, encrypted under its server join token: give --token-file. If the token is lost: --new-identity"
+        ),
+    }
+}

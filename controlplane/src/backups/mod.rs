@@ -1,0 +1,76 @@
+//! Backups that a master takes by itself, on a schedule. What is in the target says when the next one is due, so restarts change nothing.
+
+mod plan;
+mod target;
+#[cfg(test)]
+mod tests;
+
+use std::num::NonZeroUsize;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use jiff::Timestamp;
+use trierarch_raft::Store;
+
+pub use self::target::Target;
+use crate::clock;
+use crate::identity::{Bundle, pki};
+
+/// While backups fail, this file in the master's directory says why.
+pub const FAILURE: &str = "backup-failure";
+/// How soon a failure is tried again, and how often the wall clock is looked at.
+const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Debug)]
+pub struct Schedule {
+    pub target: Target,
+    pub every: Duration,
+    /// How many of this master's backups stay.
+    pub keep: NonZeroUsize,
+}
+
+/// Follows the schedule, if there is one, until it is dropped.
+pub(crate) async fn keep(schedule: Option<Schedule>, store: Store, bundle: Bundle, data_dir: PathBuf) {
+    let failure = data_dir.join(FAILURE);
+    let _there_was_none = std::fs::remove_file(&failure);
+    let Some(schedule) = schedule else { return };
+    loop {
+        let began = clock::now();
+        let next = match round(&schedule, &store, &bundle, began).await {
+            Ok(next) => {
+                let _there_was_none = std::fs::remove_file(&failure);
+                next
+            }
+            Err(error) => {
+                let error = format!("{error:#}");
+                tracing::error!(error, "Could not save a backup, trying again");
+                let _it_is_logged = pki::write_private(&failure, error.as_bytes());
+                clock::now() + LOOK_INTERVAL.min(schedule.every)
+            }
+        };
+        while (began..next).contains(&clock::now()) {
+            tokio::time::sleep(next.duration_since(clock::now()).unsigned_abs().min(LOOK_INTERVAL)).await;
+        }
+    }
+}
+
+/// Takes a backup if one is due, and says when the next one is.
+async fn round(schedule: &Schedule, store: &Store, bundle: &Bundle, now: Timestamp) -> anyhow::Result<Timestamp> {
+    let series = plan::Series::new(&bundle.cluster_id, store.node_id());
+    let names = schedule.target.list().await?;
+    if let Some(next) = series.next(&names, schedule.every, now) {
+        return Ok(next);
+    }
+    let sealed = bundle.seal(&bundle.token().context("the cluster's join token is damaged")?)?;
+    let backup = store.backup(sealed.into()).await?;
+    // a master that is cut off would save the same old state under ever newer names
+    ensure!(backup.header().complete, "this master reaches no quorum");
+    let (name, revision) = (series.name(now), backup.header().revision);
+    schedule.target.put(&name, backup).await.with_context(|| format!("cannot write {name}"))?;
+    tracing::info!(name, revision, "Saved a backup");
+    for old in series.outdated(&names, schedule.keep.get() - 1, now) {
+        schedule.target.delete(old).await.with_context(|| format!("cannot delete {old}"))?;
+    }
+    Ok(now.saturating_add(schedule.every)?)
+}

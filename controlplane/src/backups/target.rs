@@ -1,0 +1,145 @@
+//! Where backups are kept. One is there whole, or not at all.
+
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::{fs, io};
+
+use anyhow::{Context as _, ensure};
+use futures::TryStreamExt as _;
+use object_store::aws::AmazonS3Builder;
+use object_store::path::Path as Key;
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _};
+use tokio::task::spawn_blocking;
+use trierarch_raft::backup::Backup;
+
+use super::plan;
+
+/// `Spec:` S3 takes 10,000 parts of at least 5 MiB. Some providers want all but the last of one size.
+const PART_BYTES: usize = 5 << 20;
+/// One of them says who we are. Without any, the library would wait for a metadata service that most machines lack.
+const IDENTITIES: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_METADATA_ENDPOINT"];
+
+#[derive(Clone, Debug)]
+pub enum Target {
+    Directory(PathBuf),
+    Bucket { store: Arc<dyn ObjectStore>, prefix: Key },
+}
+
+impl Target {
+    /// A path, or `s3://BUCKET/PREFIX` with the settings of the variables `AWS_*`.
+    ///
+    /// # Errors
+    /// Another kind of URL, or settings that are missing.
+    pub fn open(text: &str) -> anyhow::Result<Self> {
+        let Some((scheme, place)) = text.split_once("://") else { return Ok(Self::Directory(text.into())) };
+        let (bucket, prefix) = place.split_once('/').unwrap_or((place, ""));
+        ensure!(scheme.eq_ignore_ascii_case("s3") && !bucket.is_empty(), "{text} is neither a path nor s3://BUCKET/PREFIX");
+        ensure!(
+            IDENTITIES.iter().any(|name| std::env::var_os(name).is_some()),
+            "{text} needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment, and AWS_REGION or AWS_ENDPOINT_URL"
+        );
+        // an endpoint is plain HTTP only if the user has written it so; not every provider deletes in bulk
+        let store = AmazonS3Builder::from_env().with_bucket_name(bucket).with_allow_http(true).with_disable_bulk_delete(true).build()?;
+        Ok(Self::Bucket { store: Arc::new(store), prefix: Key::parse(prefix)? })
+    }
+
+    /// The names of the files in it.
+    ///
+    /// # Errors
+    /// It cannot be reached or read.
+    pub async fn list(&self) -> anyhow::Result<Vec<String>> {
+        match self.clone() {
+            Self::Directory(path) => {
+                spawn_blocking(move || match fs::read_dir(&path) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+                    entries => {
+                        let entries = entries.with_context(|| format!("cannot read {}", path.display()))?;
+                        Ok(entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect())
+                    }
+                })
+                .await?
+            }
+            Self::Bucket { store, prefix } => {
+                let objects = store.list_with_delimiter(Some(&prefix)).await?.objects;
+                Ok(objects.iter().filter_map(|object| object.location.filename()).map(str::to_owned).collect())
+            }
+        }
+    }
+
+    /// The backup that this names, or the newest one in it, as a file: one from a bucket is written to `scratch`.
+    ///
+    /// # Errors
+    /// There is none, or it cannot be read.
+    pub async fn fetch(&self, scratch: &Path) -> anyhow::Result<PathBuf> {
+        let newest = async || anyhow::Ok(plan::newest(&self.list().await?, crate::clock::now()).map(str::to_owned));
+        match self {
+            Self::Directory(path) if path.is_dir() => Ok(path.join(newest().await?.context("it holds no scheduled backup: name a file")?)),
+            Self::Directory(file) => Ok(file.clone()),
+            Self::Bucket { store, prefix } => {
+                let key = newest().await?.map_or_else(|| prefix.clone(), |name| prefix.clone().join(name));
+                let (mut chunks, mut file) = (store.get(&key).await?.into_stream(), create(scratch)?);
+                while let Some(chunk) = chunks.try_next().await? {
+                    file.write_all(&chunk)?;
+                }
+                Ok(scratch.to_owned())
+            }
+        }
+    }
+
+    pub(super) async fn put(&self, name: &str, backup: Backup) -> anyhow::Result<()> {
+        match self.clone() {
+            Self::Directory(directory) => {
+                let name = name.to_owned();
+                Ok(spawn_blocking(move || write(&directory, &name, backup)).await??)
+            }
+            Self::Bucket { store, prefix } => {
+                let mut upload = store.put_multipart(&prefix.join(name)).await?;
+                let sent = send(&mut *upload, backup).await;
+                if sent.is_err() {
+                    let _the_first_error_counts = upload.abort().await;
+                }
+                sent
+            }
+        }
+    }
+
+    pub(super) async fn delete(&self, name: &str) -> anyhow::Result<()> {
+        match self {
+            Self::Directory(directory) => Ok(tokio::fs::remove_file(directory.join(name)).await?),
+            Self::Bucket { store, prefix } => Ok(store.delete(&prefix.clone().join(name)).await?),
+        }
+    }
+}
+
+/// It holds every Secret.
+fn create(path: &Path) -> io::Result<fs::File> {
+    let _left_by_a_killed_process = fs::remove_file(path);
+    fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)
+}
+
+fn write(directory: &Path, name: &str, mut backup: Backup) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
+    let partial = directory.join(format!(".partial-{}-{}", backup.header().cluster_id, backup.header().node_id));
+    let mut file = create(&partial)?;
+    let written = backup.try_for_each(|chunk| file.write_all(&chunk?)).and_then(|()| file.sync_all());
+    written.and_then(|()| fs::rename(&partial, directory.join(name))).inspect_err(|_| drop(fs::remove_file(&partial)))?;
+    fs::File::open(directory)?.sync_all()
+}
+
+async fn send(upload: &mut dyn MultipartUpload, backup: Backup) -> anyhow::Result<()> {
+    let (sender, mut chunks) = tokio::sync::mpsc::channel(1);
+    let reading = spawn_blocking(move || backup.into_iter().all(|chunk| sender.blocking_send(chunk).is_ok()));
+    let mut waiting = bytes::BytesMut::new();
+    while let Some(chunk) = chunks.recv().await {
+        waiting.extend_from_slice(&chunk?);
+        while waiting.len() > PART_BYTES {
+            upload.put_part(waiting.split_to(PART_BYTES).freeze().into()).await?;
+        }
+    }
+    reading.await?;
+    upload.put_part(waiting.freeze().into()).await?;
+    upload.complete().await?;
+    Ok(())
+}

@@ -1,0 +1,42 @@
+//! A schedule over days, with a real store.
+
+use std::sync::Arc;
+
+use super::*;
+
+const HOUR: Duration = Duration::from_secs(3600);
+
+#[tokio::test]
+async fn backups_come_when_they_are_due_and_only_own_old_ones_go() {
+    let dir = tempfile::tempdir().unwrap();
+    let store = Store::open(trierarch_raft::StoreConfig::new(1, dir.path().join("store"))).await.unwrap();
+    store.initialize().await.unwrap();
+    let [bundle, former] = [(); 2].map(|()| Bundle::create(clock::now()).unwrap());
+    let at = |hour: u32| Timestamp::UNIX_EPOCH + HOUR * hour;
+    let name = |bundle: &Bundle, hour| plan::Series::new(&bundle.cluster_id, 1).name(at(hour));
+    let bucket = Target::Bucket { store: Arc::new(object_store::memory::InMemory::new()), prefix: "a/b".into() };
+    for target in [Target::Directory(dir.path().join("backups")), bucket] {
+        let schedule = Schedule { target, every: HOUR * 6, keep: NonZeroUsize::new(2).unwrap() };
+        round(&schedule, &store, &former, at(0)).await.unwrap();
+        // for a while the clock is far ahead
+        for (now, next, kept) in [(1, 7, vec![1]), (6, 7, vec![1]), (7, 13, vec![1, 7]), (900, 906, vec![7, 900]), (20, 26, vec![7, 20])] {
+            assert_eq!(round(&schedule, &store, &bundle, at(now)).await.unwrap(), at(next));
+            let mut expected: Vec<String> = kept.into_iter().map(|hour| name(&bundle, hour)).chain([name(&former, 0)]).collect();
+            let mut found = schedule.target.list().await.unwrap();
+            expected.sort();
+            found.sort();
+            assert_eq!(found, expected, "at {now}");
+        }
+        let file = schedule.target.fetch(&dir.path().join("scratch")).await.unwrap();
+        let sealed = trierarch_raft::backup::verify(&file, &mut |_, _| ()).unwrap().attachment;
+        assert!(Bundle::open(std::str::from_utf8(&sealed).unwrap(), &bundle.token().unwrap()).is_ok(), "it is of the newer cluster");
+    }
+    store.close().await;
+}
+
+#[test]
+fn other_urls_are_not_taken_for_directories() {
+    for text in ["gs://bucket", "s3:///prefix"] {
+        assert!(Target::open(text).unwrap_err().to_string().contains("s3://BUCKET/PREFIX"));
+    }
+}

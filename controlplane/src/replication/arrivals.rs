@@ -1,0 +1,26 @@
+//! Waits for files that other processes put into a directory. `Spec:` inotify(7).
+
+use std::os::fd::OwnedFd;
+use std::path::Path;
+
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use tokio::io::unix::AsyncFd;
+
+pub(super) struct Arrivals(AsyncFd<OwnedFd>);
+
+impl Arrivals {
+    /// `None` if the directory is missing, or other software has used all watches.
+    #[expect(deprecated, reason = "what takes its place is unsafe, for the sake of descriptors that are not owned")]
+    pub(super) fn watch(directory: &Path) -> Option<Self> {
+        let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK).ok()?;
+        inotify.add_watch(directory, AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_MOVE_SELF).ok()?;
+        AsyncFd::new(inotify.into()).ok().map(Self)
+    }
+
+    /// Returns when a file has come since the watch began, or the directory has gone.
+    pub(super) async fn first(self) {
+        drop(self.0.readable().await);
+        // the kernel takes milliseconds to end a watch
+        tokio::task::spawn_blocking(move || drop(self));
+    }
+}
