@@ -3,7 +3,10 @@
 
 use std::net::Ipv4Addr;
 
+use base64::Engine as _;
 use serde_json::{Value, json};
+use trierarch_api::kinds::pod_policies::SYSTEM_PRIORITIES;
+use trierarch_apiserver::Settings;
 use trierarch_client::JoinToken;
 
 /// What was said about the cluster when it was made: the objects depend on it, and whose a name is.
@@ -38,6 +41,24 @@ pub fn dns_address(cidr: (Ipv4Addr, u8)) -> Ipv4Addr {
     nth_address(cidr, 10)
 }
 
+/// Tells extension servers how to know the cluster's users, and its masters.
+pub(crate) fn extension_authentication(settings: &Settings) -> Value {
+    let pem = |der| {
+        format!("-----BEGIN CERTIFICATE-----\n{}\n-----END CERTIFICATE-----\n", base64::engine::general_purpose::STANDARD.encode(der))
+    };
+    json!({
+        "apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
+        "data": {
+            "client-ca-file": settings.cluster_ca_pem,
+            "requestheader-client-ca-file": settings.front_proxy_ca.iter().map(pem).collect::<String>(),
+            "requestheader-allowed-names": json!([crate::identity::pki::FRONT_PROXY]).to_string(),
+            "requestheader-username-headers": r#"["X-Remote-User"]"#,
+            "requestheader-group-headers": r#"["X-Remote-Group"]"#,
+            "requestheader-extra-headers-prefix": r#"["X-Remote-Extra-"]"#,
+        },
+    })
+}
+
 /// The objects in the order in which they must be made.
 pub fn objects(facts: &Facts) -> Vec<Value> {
     let mut objects: Vec<Value> =
@@ -50,6 +71,9 @@ pub fn objects(facts: &Facts) -> Vec<Value> {
             "ports": [{"name": "https", "port": 443, "protocol": "TCP", "targetPort": 6443}],
         },
     }));
+    objects.extend(SYSTEM_PRIORITIES.map(
+        |(name, value)| json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": name}, "value": value}),
+    ));
     // without a selector: every node answers by itself, so there are no endpoints to list
     objects.push(json!({
         "apiVersion": "v1", "kind": "Service",

@@ -5,8 +5,12 @@ use std::time::Duration;
 
 use futures::future::OptionFuture;
 use tokio::sync::watch;
+use trierarch_api::ObjectKey;
+use trierarch_apiserver::aggregation::availability;
+use trierarch_apiserver::local::Patch;
 use trierarch_apiserver::{ApiServer, Local, User};
 use trierarch_controllers::node_lifecycle::Heard;
+use trierarch_controllers::resources::CONFIG_MAPS;
 use trierarch_controllers::{Cluster, Controller, Manager};
 use trierarch_raft::{Leadership, Store, Term};
 use trierarch_scheduler::{Scheduler, SchedulerCluster};
@@ -19,9 +23,12 @@ use crate::local::InProcess;
 use crate::masters;
 use crate::pings;
 use crate::signer::Signer;
+use crate::token_secrets::TokenSecrets;
 
 /// How long a new leader waits for its first linearizable read before it looks whether it still leads.
 const TIMEOUT: Duration = Duration::from_secs(5);
+/// An extension server that is available is asked once in so many rounds, the others in each.
+const EXTENSION_TURNS: u32 = 10;
 
 /// What leader-only parts need.
 #[derive(Clone)]
@@ -116,8 +123,16 @@ async fn start(parts: &Parts, term: Term) -> anyhow::Result<Running> {
     let local = |user: &str| Local::new(Arc::clone(&parts.server), User::system(user)).fenced(term);
     let cluster = Arc::new(InProcess::new(local("system:kube-controller-manager")));
     let binder: Arc<dyn SchedulerCluster> = Arc::new(InProcess::new(local("system:kube-scheduler")));
+    // no webhook is asked about what this user writes
+    let own = InProcess::new(local("system:apiserver"));
     for object in bootstrap::objects(&parts.facts) {
-        cluster.ensure(object).await?;
+        own.ensure(object).await?;
+    }
+    // written each time, since a restore may have brought other authorities
+    let published = bootstrap::extension_authentication(parts.server.settings());
+    let key = ObjectKey::new(CONFIG_MAPS, "kube-system", published["metadata"]["name"].as_str().unwrap_or_default());
+    if let Err(error) = local("system:apiserver").patch(&key, Patch::Apply, published, None).await {
+        tracing::warn!(%error, "Could not tell extension servers of the cluster's authorities");
     }
     // roles live in the namespaces that were just made sure of
     trierarch_apiserver::authorize::bootstrap_policy::reconcile(&local("system:apiserver")).await?;
@@ -129,14 +144,15 @@ async fn start(parts: &Parts, term: Term) -> anyhow::Result<Running> {
         trierarch_controllers::all_hearing(&as_cluster, heard.clone(), &parts.controllers, steady.now());
     let (store, facts) = (parts.store.clone(), parts.facts.clone());
     controllers.push(Arc::new(Signer::new(parts.authority.clone(), Arc::new(move || masters::reserved(&store, &facts)))));
+    controllers.push(Arc::new(TokenSecrets(Arc::clone(&parts.server))));
     let controllers = Manager::start_these(Arc::clone(&as_cluster), Arc::clone(&clock), controllers).await;
     let scheduler = Scheduler::start(binder, clock, trierarch_scheduler::Config::default()).await;
-    let periodic = tokio::spawn(periodic(parts.clone(), as_cluster, heard, steady));
+    let periodic = tokio::spawn(periodic(parts.clone(), local("system:apiserver"), heard, steady));
     Ok(Running { term, controllers: Some(controllers), scheduler: Some(scheduler), periodic })
 }
 
 /// What the leader does every second, in one wake-up, until the wall clock jumps.
-async fn periodic(parts: Parts, cluster: Arc<dyn Cluster>, heard: Heard, clock: Steady) {
+async fn periodic(parts: Parts, local: Local, heard: Heard, clock: Steady) {
     let (round, rounds) = watch::channel(0);
     let count = async {
         let mut ticks = tokio::time::interval(trierarch_api::ping::INTERVAL);
@@ -146,8 +162,17 @@ async fn periodic(parts: Parts, cluster: Arc<dyn Cluster>, heard: Heard, clock: 
             round.send_modify(|round| *round += 1);
         }
     };
+    let (cluster, server, mut checked): (Arc<dyn Cluster>, _, _) =
+        (Arc::new(InProcess::new(local.clone())), Arc::clone(&parts.server), rounds.clone());
+    let extensions = async {
+        for turn in (0..EXTENSION_TURNS).cycle() {
+            availability::check(&server, &local, turn == 0).await;
+            let _the_sender_outlives_this = pings::after(&mut checked, 1).await;
+        }
+    };
     tokio::select! {
         () = count => {}
+        () = extensions => {}
         () = endpoints::keep(Arc::clone(&cluster), parts.store) => {}
         () = pings::keep(parts.server, cluster, heard, rounds) => {}
     }

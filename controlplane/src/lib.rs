@@ -22,3 +22,4 @@ pub mod raft_api;
 pub mod registry;
 pub mod replication;
 pub mod signer;
+mod token_secrets;

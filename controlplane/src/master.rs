@@ -312,7 +312,9 @@ fn settings(config: &MasterConfig, bundle: &Bundle, pki: &Pki) -> anyhow::Result
         audiences: vec![issuer.clone()],
         issuer,
     };
+    let front_proxy = bundle.front_proxy.clone();
     Ok(Settings {
+        front_proxy_identity: Some(Arc::new(move || pki::front_proxy(&front_proxy))),
         client_ca: vec![pki::certificate(&bundle.cluster.certificate_pem)?],
         front_proxy_ca: vec![pki::certificate(&bundle.front_proxy.certificate_pem)?],
         cluster_ca_pem: bundle.cluster.certificate_pem.clone(),

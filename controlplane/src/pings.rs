@@ -49,7 +49,7 @@ pub(crate) async fn keep(server: Arc<ApiServer>, cluster: Arc<dyn Cluster>, hear
     }
 }
 
-async fn after(rounds: &mut watch::Receiver<u32>, count: u32) -> Result<u32, watch::error::RecvError> {
+pub(crate) async fn after(rounds: &mut watch::Receiver<u32>, count: u32) -> Result<u32, watch::error::RecvError> {
     let due = *rounds.borrow() + count;
     rounds.wait_for(|round| *round >= due).await.map(|round| *round)
 }

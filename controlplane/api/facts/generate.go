@@ -1,10 +1,7 @@
 // Command generate writes types.txt: for every type of Kubernetes' stable API groups, the facts of its struct tags and markers
 // (JSON names, types, what a zero value does, list types and keys, patch strategies, constant defaults, enumerations, field numbers).
 //
-//	go run generate.go DIR-OF-k8s.io/api DIR-OF-k8s.io/apimachinery > types.txt
-//
-// The directories are what `go mod download -json k8s.io/api@v0.37.2 k8s.io/apimachinery@v0.37.2` calls Dir. types.md says how to
-// read the output.
+// Their constraints go to markers.txt. types.md says how to call it, and how to read the output.
 package main
 
 import (
@@ -25,6 +22,8 @@ import (
 type namedType struct {
 	name  string
 	lines []string
+	// of markers.txt
+	constraints []string
 }
 
 var (
@@ -33,9 +32,10 @@ var (
 	constants = map[string][]string{}          // type -> values
 	opaque    = map[string]bool{
 		"meta.v1.Time": true, "meta.v1.MicroTime": true, "meta.v1.Duration": true, "meta.v1.FieldsV1": true,
-		"meta.v1.Verbs": false,
+		"apiextensions.v1.JSON": true,
 	}
-	stable = regexp.MustCompile(`^v[0-9]+$`)
+	stable     = regexp.MustCompile(`^v[0-9]+$`)
+	constraint = regexp.MustCompile(`(?m)^(?:\+k8s:(?:alpha|beta)\([^)]*\)=)?\+k8s:(required|immutable|(?:format|min[A-Za-z]+|max[A-Za-z]+)=\S+)$`)
 )
 
 func prefixOf(importPath string) string {
@@ -63,6 +63,9 @@ func expr(pkg string, e ast.Expr) string {
 		switch t.Name {
 		case "string", "bool", "int32", "int64", "int", "float64", "byte", "uint8":
 			return t.Name
+		case "ValidationRules":
+			// unlike other named lists it is no message of its own
+			return "[]" + pkg + ".ValidationRule"
 		}
 		return pkg + "." + t.Name
 	case *ast.StarExpr:
@@ -103,8 +106,7 @@ func markers(groups ...*ast.CommentGroup) map[string][]string {
 	return out
 }
 
-func structLines(pkg string, s *ast.StructType) []string {
-	var lines []string
+func structLines(pkg string, s *ast.StructType) (lines, constraints []string) {
 	for _, field := range s.Fields.List {
 		if field.Tag == nil {
 			continue
@@ -112,6 +114,10 @@ func structLines(pkg string, s *ast.StructType) []string {
 		raw, _ := strconv.Unquote(field.Tag.Value)
 		tag := reflect.StructTag(raw)
 		jsonTag, ok := tag.Lookup("json")
+		if !ok && len(field.Names) == 1 && field.Names[0].Name == "Schema" {
+			// JSONSchemaPropsOrBool and its like are written as the schema that they hold
+			jsonTag, ok = ",inline", true
+		}
 		if !ok || jsonTag == "-" {
 			continue
 		}
@@ -169,12 +175,12 @@ func structLines(pkg string, s *ast.StructType) []string {
 		if value, ok := marks["default"]; ok && !strings.HasPrefix(value[0], "ref(") {
 			attrs = append(attrs, "d:"+value[0])
 		}
-		if name == "~" && len(field.Names) == 0 {
-			attrs = append([]string{}, attrs...)
+		for _, found := range constraint.FindAllStringSubmatch(field.Doc.Text(), -1) {
+			constraints = append(constraints, name+" "+found[1])
 		}
 		lines = append(lines, strings.TrimSpace(name+" "+expr(pkg, field.Type)+" "+strings.Join(attrs, " ")))
 	}
-	return lines
+	return lines, constraints
 }
 
 func parsePackage(pkg, dir string, only map[string]bool) {
@@ -259,7 +265,8 @@ func addType(pkg string, general *ast.GenDecl, s *ast.TypeSpec) {
 	t := &namedType{name: name}
 	switch under := s.Type.(type) {
 	case *ast.StructType:
-		t.lines = append([]string{head}, structLines(pkg, under)...)
+		t.lines, t.constraints = structLines(pkg, under)
+		t.lines = append([]string{head}, t.lines...)
 	case *ast.InterfaceType, *ast.FuncType:
 		return
 	default:
@@ -279,6 +286,9 @@ func main() {
 		panic(err)
 	}
 	parsePackage("meta.v1", filepath.Join(machinery, "pkg/apis/meta/v1"), map[string]bool{"types.go": true})
+	extensions := map[string]bool{"types.go": true, "types_jsonschema.go": true}
+	parsePackage("apiextensions.v1", filepath.Join(os.Args[3], "pkg/apis/apiextensions/v1"), extensions)
+	parsePackage("apiregistration.v1", filepath.Join(os.Args[4], "pkg/apis/apiregistration/v1"), extensions)
 	for _, group := range groups {
 		versions, _ := os.ReadDir(filepath.Join(api, group.Name()))
 		for _, version := range versions {
@@ -294,6 +304,7 @@ func main() {
 	sort.Strings(names)
 	out := bufio.NewWriter(os.Stdout)
 	defer out.Flush()
+	marked := "Written by generate.go.\n"
 	for _, name := range names {
 		t := types[name]
 		if strings.HasSuffix(t.lines[0], " e") {
@@ -304,5 +315,11 @@ func main() {
 		for _, line := range t.lines {
 			fmt.Fprintln(out, line)
 		}
+		if len(t.constraints) > 0 {
+			marked += "@" + name + "\n" + strings.Join(t.constraints, "\n") + "\n"
+		}
+	}
+	if err := os.WriteFile("markers.txt", []byte(marked), 0o644); err != nil {
+		panic(err)
 	}
 }

@@ -1,11 +1,10 @@
 //! A kind is a row: everything that routes, discovery, storage keys, tables and the CLI need to know of it.
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use parking_lot::RwLock;
-
+use crate::custom::Custom;
+pub use crate::registry::Registry;
 use crate::rules::Rules;
 
 /// Where objects of a kind live.
@@ -141,10 +140,12 @@ pub struct Kind {
     pub verbs: &'static [Verb],
     /// What hangs below.
     pub subresources: &'static [Subresource],
-    /// Under which resource objects are stored, when another row owns them (the second Event group).
+    /// Under which resource objects are stored, when another row owns them (another version, the second Event group).
     pub stored_as: Option<GroupResource>,
     /// The kind's own decisions.
     pub rules: Rules,
+    /// Its definition, unless it is built in.
+    pub custom: Option<Arc<Custom>>,
 }
 
 impl Kind {
@@ -169,6 +170,7 @@ impl Kind {
             subresources: &[],
             stored_as: None,
             rules: Rules::PLAIN,
+            custom: None,
         }
     }
 
@@ -207,57 +209,5 @@ impl Kind {
     /// Whether this hangs below its objects.
     pub fn has(&self, subresource: Subresource) -> bool {
         self.subresources.contains(&subresource)
-    }
-}
-
-/// All rows of a running server. Built-ins are there from the start; others are added and removed at run time.
-#[derive(Default)]
-pub struct Registry {
-    rows: RwLock<BTreeMap<(String, String, String), Arc<Kind>>>,
-}
-
-impl Registry {
-    /// A registry of the built-in rows.
-    pub fn with_builtins() -> Self {
-        let registry = Self::default();
-        for row in crate::kinds::builtins() {
-            registry.insert(row);
-        }
-        registry
-    }
-
-    /// Adds or replaces a row.
-    pub fn insert(&self, row: Kind) {
-        self.rows.write().insert((row.group.to_string(), row.version.to_string(), row.plural.to_string()), Arc::new(row));
-    }
-
-    /// Removes a row.
-    pub fn remove(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Kind>> {
-        self.rows.write().remove(&(group.to_owned(), version.to_owned(), plural.to_owned()))
-    }
-
-    /// The row of a path's group, version and plural.
-    pub fn by_resource(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Kind>> {
-        self.rows.read().get(&(group.to_owned(), version.to_owned(), plural.to_owned())).cloned()
-    }
-
-    /// The row of an object's `apiVersion` and `kind`.
-    pub fn by_kind(&self, api_version: &str, kind: &str) -> Option<Arc<Kind>> {
-        let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
-        self.rows.read().values().find(|row| row.group == group && row.version == version && row.kind == kind).cloned()
-    }
-
-    /// The row that stores this resource (its preferred version).
-    pub fn by_storage(&self, resource: &GroupResource) -> Option<Arc<Kind>> {
-        self.rows
-            .read()
-            .values()
-            .find(|row| row.stored_as.is_none() && row.group == resource.group && row.plural == resource.resource)
-            .cloned()
-    }
-
-    /// Every row, ordered by group, version and plural.
-    pub fn all(&self) -> Vec<Arc<Kind>> {
-        self.rows.read().values().cloned().collect()
     }
 }

@@ -6,10 +6,18 @@
 //! Begin with [`kind`] (what a row says), then [`object`] (what is stored), then [`rules`] (what a kind may decide), then
 //! [`status`] (how a refusal reads). What arrives from a client goes through [`decode`], which asks [`schema`]; [`merge`] holds the
 //! four ways to patch, [`managed_fields`] who owns what, [`selector`] what lists and watches filter by, [`openapi`] what clients read.
-//! Whom certificates name is read in [`subject`].
+//! [`constraints`] check values, [`custom`] makes rows of definitions, [`admission`] holds what a cluster's own objects demand of others, with
+//! [`cel`]. Whom certificates name is read in [`subject`].
 
+pub mod admission;
+mod behaviour;
+pub mod cel;
+pub mod constraints;
+pub mod custom;
 pub mod decode;
 pub mod departure;
+pub mod formats;
+mod json_path;
 pub mod kind;
 pub mod kinds;
 pub mod managed_fields;
@@ -17,11 +25,13 @@ pub mod merge;
 pub mod names;
 pub mod object;
 pub mod openapi;
+mod pattern;
 pub mod ping;
 pub mod problem;
 pub mod protobuf;
 pub mod quantity;
 pub mod quota;
+mod registry;
 pub mod rules;
 pub mod schema;
 pub mod selector;

@@ -193,17 +193,21 @@ impl Object {
         out.freeze()
     }
 
-    /// The whole object as JSON, with its `resourceVersion`; parsed at most once.
+    /// The whole object as JSON, with its `resourceVersion`; parsed at most once. Not so a CustomResourceDefinition, which would take ten times its bytes.
     pub fn value(&self) -> Arc<Value> {
-        self.value
-            .get_or_init(|| {
-                let mut value: Value = serde_json::from_slice(&self.stored).unwrap_or_default();
-                if let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut) {
-                    metadata.insert("resourceVersion".to_owned(), Value::String(self.resource_version.to_string()));
-                }
-                Arc::new(value)
-            })
-            .clone()
+        let parse = || {
+            let mut value: Value = serde_json::from_slice(&self.stored).unwrap_or_default();
+            if let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut) {
+                metadata.insert("resourceVersion".to_owned(), Value::String(self.resource_version.to_string()));
+            }
+            Arc::new(value)
+        };
+        if self.kind.is(&crate::custom::DEFINITIONS) { parse() } else { Arc::clone(self.value.get_or_init(parse)) }
+    }
+
+    /// What [`encode`] wrote.
+    pub fn stored(&self) -> (&Bytes, u32) {
+        (&self.stored, self.split)
     }
 
     /// The object as a typed struct (a `k8s-openapi` type); parsed at most once per type.

@@ -60,6 +60,8 @@ pub enum ProblemKind {
     TooMany,
     InternalError,
     TypeInvalid,
+    /// `Invalid`, of a value that is too large to be shown.
+    InvalidUnshown,
 }
 
 impl ProblemKind {
@@ -69,7 +71,7 @@ impl ProblemKind {
             Self::NotFound => "FieldValueNotFound",
             Self::Required => "FieldValueRequired",
             Self::Duplicate => "FieldValueDuplicate",
-            Self::Invalid => "FieldValueInvalid",
+            Self::Invalid | Self::InvalidUnshown => "FieldValueInvalid",
             Self::NotSupported => "FieldValueNotSupported",
             Self::Forbidden => "FieldValueForbidden",
             Self::TooLong => "FieldValueTooLong",
@@ -84,7 +86,7 @@ impl ProblemKind {
             Self::NotFound => "Not found",
             Self::Required => "Required value",
             Self::Duplicate => "Duplicate value",
-            Self::Invalid | Self::TypeInvalid => "Invalid value",
+            Self::Invalid | Self::InvalidUnshown | Self::TypeInvalid => "Invalid value",
             Self::NotSupported => "Unsupported value",
             Self::Forbidden => "Forbidden",
             Self::TooLong => "Too long",
@@ -113,7 +115,11 @@ impl Problem {
         let mut text = self.kind.words().to_owned();
         let shows_value = !matches!(
             self.kind,
-            ProblemKind::Required | ProblemKind::Forbidden | ProblemKind::TooLong | ProblemKind::TooMany | ProblemKind::InternalError
+            ProblemKind::Required
+                | ProblemKind::Forbidden
+                | ProblemKind::TooLong
+                | ProblemKind::InvalidUnshown
+                | ProblemKind::InternalError
         );
         if shows_value {
             // Go prints strings quoted, objects as JSON, null as null
@@ -177,6 +183,11 @@ impl Problems {
         self.push(path, ProblemKind::Invalid, value.into(), detail);
     }
 
+    /// A list or an object that is not allowed.
+    pub fn invalid_unshown(&mut self, path: &Path, detail: impl Into<String>) {
+        self.push(path, ProblemKind::InvalidUnshown, Value::Null, detail);
+    }
+
     /// One value and everything that is said against it.
     pub fn all_invalid(&mut self, path: &Path, value: impl Into<Value>, details: Vec<String>) {
         if details.is_empty() {
@@ -230,7 +241,7 @@ impl Problems {
 
     /// More than `max` items.
     pub fn too_many(&mut self, path: &Path, actual: usize, max: usize) {
-        self.push(path, ProblemKind::TooMany, actual.into(), format!("must have at most {max} items"));
+        self.push(path, ProblemKind::TooMany, actual.into(), format!("must have at most {max} item{}", if max == 1 { "" } else { "s" }));
     }
 
     /// Whether nothing is wrong.
@@ -240,7 +251,7 @@ impl Problems {
 }
 
 /// About how many bytes a value takes when it is shown.
-fn length(value: &Value) -> usize {
+pub(crate) fn length(value: &Value) -> usize {
     match value {
         Value::Null | Value::Bool(_) | Value::Number(_) => 8,
         Value::String(text) => text.len() + 2,

@@ -230,7 +230,7 @@ pub fn decode(body: &[u8], schema: &Schema) -> Result<Value, ProtobufError> {
 
 fn message(bytes: &[u8], schema: &Schema, depth: u32, budget: &mut Budget) -> Result<Map<String, Value>, ProtobufError> {
     let mut object = Map::new();
-    fields(bytes, schema, None, &mut object, depth.checked_sub(1).ok_or(ProtobufError::Depth)?, budget)?;
+    fields(bytes, schema, &mut object, depth.checked_sub(1).ok_or(ProtobufError::Depth)?, budget)?;
     for field in &schema.fields {
         // Go writes zero values of plain fields; JSON leaves them out where it says `omitempty`
         if field.omit_empty && !field.pointer && object.get(field.name.as_ref()).is_some_and(is_zero) {
@@ -241,27 +241,17 @@ fn message(bytes: &[u8], schema: &Schema, depth: u32, budget: &mut Budget) -> Re
 }
 
 /// Reads the fields of a message, or of a struct inlined into it, into the same JSON object.
-fn fields(
-    bytes: &[u8],
-    schema: &Schema,
-    inlined: Option<usize>,
-    object: &mut Map<String, Value>,
-    depth: u32,
-    budget: &mut Budget,
-) -> Result<(), ProtobufError> {
+fn fields(bytes: &[u8], schema: &Schema, object: &mut Map<String, Value>, depth: u32, budget: &mut Budget) -> Result<(), ProtobufError> {
     let mut reader = Reader(bytes);
     while let Some((number, wire)) = reader.field()? {
-        let field = schema.fields.iter().find(|field| field.inlined == inlined && u64::from(field.number) == number);
+        let field = schema.fields.iter().find(|field| field.inlined.is_none() && u64::from(field.number) == number);
         if let Some(field) = field {
             value(wire, field, object, depth, budget)?;
             continue;
         }
-        if inlined.is_some() {
-            continue;
-        }
-        let inner = schema.inlined.iter().position(|(_, at)| u64::from(*at) == number && number > 0);
-        if let (Some(at), Wire::Bytes(bytes)) = (inner, wire) {
-            fields(bytes, schema, Some(at), object, depth.checked_sub(1).ok_or(ProtobufError::Depth)?, budget)?;
+        let inner = schema.inlined.iter().find(|(_, at)| u64::from(*at) == number && number > 0).and_then(|(name, _)| named(name));
+        if let (Some(inner), Wire::Bytes(bytes)) = (inner, wire) {
+            fields(bytes, &inner, object, depth.checked_sub(1).ok_or(ProtobufError::Depth)?, budget)?;
         }
     }
     Ok(())
@@ -359,6 +349,10 @@ fn single(wire: Wire<'_>, kind: &Type, name: &str, depth: u32, budget: &mut Budg
         (Type::MicroTime, Wire::Bytes(bytes)) => time(bytes)?.map_or(Value::Null, |time| Value::String(micro_time(time))),
         (Type::Duration, Wire::Bytes(bytes)) => Value::String(duration(number(bytes, 1)?.unwrap_or(0).cast_signed())),
         (Type::Any, Wire::Bytes(bytes)) => any(bytes, budget)?,
+        // `allows` alone, without a schema
+        (Type::Struct(reference), Wire::Bytes([8, allows])) if reference.schema().takes_instead(&Value::Bool(true)) => {
+            Value::Bool(*allows != 0)
+        }
         (Type::Struct(reference), Wire::Bytes(bytes)) => Value::Object(message(bytes, reference.schema(), depth, budget)?),
         (_, wire) => return Err(wrong(name, &wire)),
     })
@@ -579,18 +573,19 @@ pub(crate) fn put_bytes(out: &mut Vec<u8>, field: u32, bytes: &[u8]) {
 
 fn put_message(out: &mut Vec<u8>, object: &Value, schema: &Schema) {
     let Some(members) = object.as_object() else { return };
-    // fields of inlined structs are collected, each struct into a message of its own
-    let mut inner: Vec<Vec<u8>> = vec![Vec::new(); schema.inlined.len()];
     for (name, value) in members {
-        let Some(field) = schema.field(name).filter(|field| field.number > 0) else { continue };
-        match field.inlined {
-            Some(at) => put_field(&mut inner[at], field.number, value, &field.kind),
-            None => put_field(out, field.number, value, &field.kind),
+        if let Some(field) = schema.field(name).filter(|field| field.number > 0 && field.inlined.is_none()) {
+            put_field(out, field.number, value, &field.kind);
         }
     }
-    for ((_, number), bytes) in schema.inlined.iter().zip(inner) {
-        if *number > 0 && !bytes.is_empty() {
-            put_bytes(out, *number, &bytes);
+    // each inlined struct is a message of its own, and may inline others
+    for (inner, number) in
+        schema.inlined.iter().filter(|(_, number)| *number > 0).filter_map(|(name, number)| Some((named(name)?, *number)))
+    {
+        let mut bytes = Vec::new();
+        put_message(&mut bytes, object, &inner);
+        if !bytes.is_empty() {
+            put_bytes(out, number, &bytes);
         }
     }
 }
@@ -651,7 +646,12 @@ fn put_single(out: &mut Vec<u8>, number: u32, value: &Value, kind: &Type) {
         }
         Type::Duration => put_number(&mut message, 1, parse_duration(text).cast_unsigned()),
         Type::Any => put_bytes(&mut message, 1, value.to_string().as_bytes()),
-        Type::Struct(reference) => put_message(&mut message, value, reference.schema()),
+        Type::Struct(reference) => {
+            if reference.schema().takes_instead(&Value::Bool(true)) {
+                put_number(&mut message, 1, u64::from(*value != false));
+            }
+            put_message(&mut message, value, reference.schema());
+        }
         // lists, maps and names were taken apart before
         Type::List(_) | Type::Map(_) | Type::Named(_) => return,
     }

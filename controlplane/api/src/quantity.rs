@@ -41,6 +41,10 @@ pub enum QuantityError {
 }
 
 impl Quantity {
+    pub(crate) fn approximately(self) -> f64 {
+        self.nanos as f64 / 1e9
+    }
+
     /// Nothing at all.
     pub const ZERO: Self = Self { nanos: 0, format: Format::DecimalSi };
 

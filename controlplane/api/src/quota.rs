@@ -38,6 +38,7 @@ pub fn usage(kind: &Kind, object: &Value, now: Timestamp) -> Amounts {
     let mut used = Amounts::from([(count_name(kind), one())]);
     match (kind.group.as_ref(), kind.plural.as_ref()) {
         ("", "pods") if !is_over(object, now) => add(&mut used, &pod_usage(&object["spec"])),
+        ("", CLAIMS) => add(&mut used, &claim_usage(&object["spec"])),
         ("", "services") => add(&mut used, &service_usage(&object["spec"])),
         ("", plural) if PLAIN_COUNTS.contains(&plural) => {
             used.insert(plural.to_owned(), one());
@@ -57,6 +58,7 @@ pub fn concerned(kind: &Kind, hard: &Value) -> BTreeSet<String> {
                 || COMPUTE.iter().any(|(_, requests, limits)| requests.contains(&name) || *limits == name)
                 || name.strip_prefix("requests.").is_some_and(|rest| rest.contains('/') && !rest.starts_with("kubernetes.io/"))
         }
+        ("", CLAIMS) => matches!(name.split_once(OF_CLASS).map_or(name, |(_, what)| what), CLAIMS | "requests.storage"),
         ("", "services") => matches!(name, "services" | "services.nodeports" | "services.loadbalancers"),
         ("", plural) => PLAIN_COUNTS.contains(&plural) && name == plural,
         _ => false,
@@ -171,6 +173,15 @@ fn count_name(kind: &Kind) -> String {
     if kind.group.is_empty() { format!("count/{}", kind.plural) } else { format!("count/{}.{}", kind.plural, kind.group) }
 }
 
+const CLAIMS: &str = "persistentvolumeclaims";
+const OF_CLASS: &str = ".storageclass.storage.k8s.io/";
+
+fn claim_usage(spec: &Value) -> Amounts {
+    let size = amounts(&spec["resources"]["requests"]).remove("storage").unwrap_or(Quantity::ZERO);
+    let prefixes = spec["storageClassName"].as_str().map(|class| format!("{class}{OF_CLASS}")).into_iter().chain([String::new()]);
+    prefixes.flat_map(|prefix| [(format!("{prefix}{CLAIMS}"), one()), (format!("{prefix}requests.storage"), size)]).collect()
+}
+
 fn service_usage(spec: &Value) -> Amounts {
     let ports = spec["ports"].as_array().map_or(&[][..], Vec::as_slice);
     let all = ports.len();
@@ -218,7 +229,7 @@ fn compute(requests: &Amounts, limits: &Amounts) -> Amounts {
 
 /// What a pod asks for as a whole: containers run together, init containers one after the other, sidecars beside what follows them
 /// (`Spec:` KEP-753).
-fn together(spec: &Value, which: &str) -> Amounts {
+pub(crate) fn together(spec: &Value, which: &str) -> Amounts {
     let of = |container: &Value| amounts(&container["resources"][which]);
     let list = |name: &str| spec[name].as_array().cloned().unwrap_or_default();
     let mut total = Amounts::new();

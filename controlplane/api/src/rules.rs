@@ -2,6 +2,7 @@
 
 use serde_json::Value;
 
+use crate::constraints::Checker;
 use crate::problem::Problems;
 
 /// What a rule may know of the request.
@@ -33,6 +34,15 @@ impl Column {
     /// A column that is always shown.
     pub const fn new(name: &'static str, kind: &'static str, description: &'static str) -> Self {
         Self { name, kind, format: "", priority: 0, description }
+    }
+
+    /// A column of text whose name says it all.
+    pub const fn text(name: &'static str) -> Self {
+        Self::new(name, "string", "")
+    }
+
+    pub(crate) fn to_json(self) -> Value {
+        serde_json::json!({"name": self.name, "type": self.kind, "format": self.format, "description": self.description, "priority": self.priority})
     }
 
     /// A column of `-o wide`.
@@ -71,6 +81,10 @@ pub struct Rules {
     pub validate_update: fn(&Value, &Value, &mut Problems),
     /// Problems of a new status.
     pub validate_status: fn(&Value, &Value, &mut Problems),
+    /// With it, the constraints and defaults of the facts hold, and these checkers for each part of such a type.
+    pub parts: Option<&'static [(&'static str, Checker)]>,
+    /// Objects are kept, but nothing built in acts on them. Who creates one is told so.
+    pub is_inert: bool,
     /// What every request for the resource is warned of; empty: nothing.
     pub deprecated: &'static str,
     /// Texts for `Warning:` headers.
@@ -120,6 +134,8 @@ impl Rules {
         validate_create: |_, _| {},
         validate_update: |_, _, _| {},
         validate_status: |_, _, _| {},
+        parts: None,
+        is_inert: false,
         deprecated: "",
         warnings: |_| Vec::new(),
         columns: &[NAME_COLUMN, AGE_COLUMN],
@@ -132,6 +148,22 @@ impl Rules {
         unconditional_update: true,
         volatile: |_, _| false,
     };
+
+    /// For a kind that the facts describe, and that has no controller yet.
+    pub const INERT: Self = Self { parts: Some(&[]), is_inert: true, ..Self::PLAIN };
+
+    /// The same for a kind that counts generations: of everything but metadata and status.
+    #[must_use]
+    pub const fn counted(self) -> Self {
+        Self {
+            has_generation: true,
+            prepare_update: |new, old, facts| {
+                keep_status(new, old, facts);
+                bump_generation(new, old, differ_beyond_metadata(new, old));
+            },
+            ..self
+        }
+    }
 }
 
 impl std::fmt::Debug for Rules {
@@ -157,6 +189,11 @@ pub fn first_generation(object: &mut Value, facts: &RequestFacts) {
 pub fn count_generation(new: &mut Value, old: &Value, facts: &RequestFacts) {
     keep_status(new, old, facts);
     bump_generation(new, old, new.get("spec") != old.get("spec"));
+}
+
+pub(crate) fn differ_beyond_metadata(new: &Value, old: &Value) -> bool {
+    let [new, old] = [new, old].map(|object| object.as_object().into_iter().flatten().filter(|(name, _)| *name != "metadata"));
+    !new.eq(old)
 }
 
 /// The old generation, or the next one if something `changed`.

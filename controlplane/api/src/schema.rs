@@ -29,7 +29,7 @@ pub struct Schema {
 }
 
 /// One field.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Field {
     /// Its JSON name.
     pub name: Cow<'static, str>,
@@ -64,9 +64,10 @@ pub struct Field {
 }
 
 /// How a list merges.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum ListType {
     /// Owned as a whole.
+    #[default]
     Atomic,
     /// Each value is an item.
     Set,
@@ -75,7 +76,7 @@ pub enum ListType {
 }
 
 /// What a value is.
-#[derive(Debug)]
+#[derive(Clone, Debug, Default)]
 pub enum Type {
     /// Text.
     String,
@@ -100,6 +101,7 @@ pub enum Type {
     /// Such as `1m30s`.
     Duration,
     /// Any JSON.
+    #[default]
     Any,
     List(Box<Type>),
     /// An object with arbitrary keys.
@@ -122,7 +124,7 @@ pub struct NamedType {
 }
 
 /// A schema elsewhere, looked up when first used.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Reference {
     name: Cow<'static, str>,
     cell: OnceLock<Arc<Schema>>,
@@ -201,6 +203,13 @@ impl Schema {
         Self { name: Cow::Borrowed(""), fields: Vec::new(), atomic: false, open: true, inlined: Vec::new() }
     }
 
+    /// Whether this value may stand in the place of an object: so it is at three places of a JSON schema.
+    pub(crate) fn takes_instead(&self, value: &Value) -> bool {
+        self.name
+            .strip_prefix("apiextensions.v1.JSONSchemaPropsOr")
+            .is_some_and(|other| if other == "Bool" { value.is_boolean() } else { value.is_array() })
+    }
+
     /// The field of this name.
     pub fn field(&self, name: &str) -> Option<&Field> {
         self.fields.binary_search_by(|field| field.name.as_ref().cmp(name)).ok().map(|at| &self.fields[at])
@@ -224,12 +233,17 @@ pub fn openapi_name(name: &str) -> String {
         Some("resource") if name == "resource.Quantity" => format!("io.k8s.apimachinery.pkg.api.{name}"),
         Some("intstr") => format!("io.k8s.apimachinery.pkg.util.{name}"),
         Some("runtime") => format!("io.k8s.apimachinery.pkg.{name}"),
+        Some("apiextensions") => format!("io.k8s.apiextensions-apiserver.pkg.apis.{name}"),
+        Some("apiregistration") => format!("io.k8s.kube-aggregator.pkg.apis.{name}"),
         _ => format!("io.k8s.api.{name}"),
     }
 }
 
 /// The schema of a row's objects. A kind without facts gets an open one, so that nothing is lost.
 pub fn of(kind: &Kind) -> Arc<Schema> {
+    if let Some(schema) = kind.custom.as_ref().and_then(|custom| custom.node().typed().schema()) {
+        return Arc::clone(schema);
+    }
     named(&table_name(kind)).unwrap_or_else(|| {
         static UNKNOWN: OnceLock<Arc<Schema>> = OnceLock::new();
         Arc::clone(UNKNOWN.get_or_init(|| Arc::new(Schema { open: true, ..object_frame() })))
@@ -240,6 +254,8 @@ pub fn of(kind: &Kind) -> Arc<Schema> {
 pub fn table_name(kind: &Kind) -> String {
     let group = match kind.group.as_ref() {
         "" => "core",
+        // `apps.example.org` is not `apps`
+        _ if kind.custom.is_some() => "custom",
         "internal.apiserver.k8s.io" => "apiserverinternal",
         group => group.split('.').next().unwrap_or_default(),
     };
@@ -247,7 +263,7 @@ pub fn table_name(kind: &Kind) -> String {
 }
 
 /// `apiVersion`, `kind` and `metadata` of an object whose kind is unknown.
-fn object_frame() -> Schema {
+pub(crate) fn object_frame() -> Schema {
     Schema {
         fields: lines_to_fields(["apiVersion string o", "kind string o", "metadata meta.v1.ObjectMeta o"].into_iter()).0,
         ..Schema::open()
@@ -326,23 +342,7 @@ fn parse_field(line: &'static str) -> Field {
     let (name, rest) = line.split_once(' ').unwrap_or((line, "any"));
     let (expression, mut attributes) = rest.split_once(' ').unwrap_or((rest, ""));
     let pointer = expression.starts_with('*');
-    let mut field = Field {
-        name: Cow::Borrowed(name),
-        kind: parse_type(expression.trim_start_matches('*')),
-        pointer,
-        omit_empty: false,
-        omit_zero: false,
-        required: false,
-        patch_merge: false,
-        patch_retain_keys: false,
-        merge_key: None,
-        list: ListType::Atomic,
-        list_stated: false,
-        atomic: false,
-        default: None,
-        number: 0,
-        inlined: None,
-    };
+    let mut field = Field { name: Cow::Borrowed(name), kind: parse_type(expression.trim_start_matches('*')), pointer, ..Field::default() };
     if let Some(at) = attributes.find("d:") {
         field.default = serde_json::from_str(&attributes[at + 2..]).ok();
         attributes = attributes[..at].trim_end();
@@ -399,8 +399,7 @@ fn parse_type(expression: &'static str) -> Type {
         "meta.v1.MicroTime" => Type::MicroTime,
         "meta.v1.Duration" => Type::Duration,
         "any" | "runtime.Object" | "runtime.Unknown" => Type::Any,
-        "meta.v1.FieldsV1" => any_of_name("meta.v1.FieldsV1"),
-        "runtime.RawExtension" => any_of_name("runtime.RawExtension"),
+        "meta.v1.FieldsV1" | "runtime.RawExtension" | "apiextensions.v1.JSON" => any_of_name(expression),
         name => match index().get_key_value(name) {
             Some((name, block)) if block.lines().next().unwrap_or_default().contains(" =") => Type::Named(named_type(name, block)),
             _ => Type::Struct(Reference { name: Cow::Borrowed(name), cell: OnceLock::new() }),

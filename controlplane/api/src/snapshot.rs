@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::kind::GroupResource;
+use crate::kind::{GroupResource, Registry};
 use crate::object::{Object, Uid};
 
 /// A term under which an object is found without a scan.
@@ -59,6 +59,10 @@ pub trait Snapshot: Send + Sync {
     fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Object>>;
     /// The objects of a resource under a term, in key order, of one namespace or of all.
     fn by_term(&self, resource: &GroupResource, namespace: Option<&str>, term: &IndexTerm) -> Vec<Arc<Object>>;
+    /// The objects of all resources under a term.
+    fn all_by_term(&self, registry: &Registry, term: &IndexTerm) -> Vec<Arc<Object>> {
+        registry.all().iter().filter(|row| row.stored_as.is_none()).flat_map(|row| self.by_term(&row.storage(), None, term)).collect()
+    }
 }
 
 /// One change of one object, as the control plane's parts hear of it. It means "look again": the objects are for filtering only.

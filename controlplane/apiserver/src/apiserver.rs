@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 use trierarch_api::{ApiError, Registry};
-use trierarch_raft::Store;
+use trierarch_raft::{Store, View};
 
 use crate::authenticate::token::{KeyError, TokenKeys};
 use crate::authenticate::x509::{Authorities, AuthorityError};
@@ -12,6 +12,7 @@ use crate::authorize::{self, Decision};
 use crate::clock::{self, Deadline};
 use crate::connection::crowd::{Connections, Limits};
 use crate::connection::unread::Unread;
+use crate::definitions;
 use crate::first_events::FirstEvents;
 use crate::flow::Flow;
 use crate::heavy::Heavy;
@@ -23,6 +24,7 @@ use crate::pipeline::quota_lines::Lines;
 use crate::request::RequestInfo;
 use crate::settings::Settings;
 pub use crate::view::{StoreSnapshot, expired, object_of, store_error, too_large_resource_version};
+use crate::webhook_pool::Pool;
 
 /// The API of one master.
 pub struct ApiServer {
@@ -40,6 +42,7 @@ pub struct ApiServer {
     pub(crate) unread: Arc<Unread>,
     pub(crate) heavy: Heavy,
     pub(crate) first_events: FirstEvents,
+    pub(crate) webhooks: Pool,
     pub(crate) stopping: CancellationToken,
 }
 
@@ -75,6 +78,7 @@ impl ApiServer {
             unread: Arc::default(),
             heavy: Heavy::default(),
             first_events: FirstEvents::default(),
+            webhooks: Pool::default(),
             stopping: CancellationToken::new(),
             store,
             registry,
@@ -92,6 +96,11 @@ impl ApiServer {
         &self.registry
     }
 
+    /// Signs and verifies the tokens of service accounts.
+    pub fn tokens(&self) -> &TokenKeys {
+        &self.tokens
+    }
+
     /// What it was told.
     pub fn settings(&self) -> &Settings {
         &self.settings
@@ -99,7 +108,11 @@ impl ApiServer {
 
     /// The current state as this master knows it.
     pub fn snapshot(&self) -> StoreSnapshot {
-        StoreSnapshot::new(self.store.view(), Arc::clone(&self.registry))
+        self.snapshot_of(self.store.view())
+    }
+
+    pub(crate) fn snapshot_of(&self, view: View) -> StoreSnapshot {
+        definitions::follow(StoreSnapshot::new(view, Arc::clone(&self.registry)), &self.registry)
     }
 
     /// A state that holds every write acknowledged anywhere before the call.
@@ -108,7 +121,7 @@ impl ApiServer {
     /// 503 or 504.
     pub async fn fresh_snapshot(&self, deadline: Deadline) -> Result<StoreSnapshot, ApiError> {
         let view = self.store.linearizable_view(deadline.left()).await.map_err(|error| store_error(&error))?;
-        Ok(StoreSnapshot::new(view, Arc::clone(&self.registry)))
+        Ok(self.snapshot_of(view))
     }
 
     /// Whether a user may.

@@ -17,6 +17,7 @@ use crate::identity::{Peer, User};
 use crate::incoming::Slot;
 use crate::negotiate::{self, Chosen};
 use crate::pipeline::Ctx;
+use crate::pipeline::warnings::Warnings;
 use crate::request::{Options, RequestInfo};
 use crate::wire;
 
@@ -43,6 +44,8 @@ pub struct Call {
     pub(crate) place: Option<Arc<Place>>,
     /// The client asks for another protocol, and the connection can change to it.
     pub(crate) switches: bool,
+    /// What its steps have to tell, whatever the answer will be.
+    pub(crate) warnings: Arc<parking_lot::Mutex<Warnings>>,
 }
 
 /// What is sent back.
@@ -188,6 +191,9 @@ impl Admitted<'_> {
     /// # Errors
     /// 400 for options that make no sense.
     pub fn ctx(&self) -> Result<Ctx, ApiError> {
-        Ctx::new(self.user.clone(), self.user_agent(), &self.info.verb, self.options, self.deadline)
+        let mut ctx = Ctx::new(self.user.clone(), self.user_agent(), &self.info.verb, self.options, self.deadline)?;
+        ctx.subresource.clone_from(&self.info.subresource);
+        ctx.warnings = Arc::clone(&self.call.warnings);
+        Ok(ctx)
     }
 }

@@ -7,16 +7,17 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use trierarch_api::decode as schema_decode;
 use trierarch_api::decode::SCHEME;
-use trierarch_api::{ApiError, GroupResource, Kind, Object, ObjectKey, Path, Problems, Snapshot as _};
+use trierarch_api::{ApiError, GroupResource, Kind, Object, ObjectKey, Path, Problems, Snapshot as _, custom};
 
 use crate::apiserver::ApiServer;
 use crate::call::{Admitted, Answer};
 use crate::list;
 use crate::pipeline::commit::{self, Companions, Expect, Outcome};
+use crate::pipeline::review::{Review, Subject};
 use crate::pipeline::{Ctx, admit, decode, encode, metadata};
-use crate::service_ip;
 use crate::table::Include;
 use crate::write::{object_namespace, state, stored_row};
+use crate::{service_ip, versions};
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
@@ -113,7 +114,9 @@ pub(crate) async fn request(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Result
     let namespace = object_namespace(kind, &admitted.info.namespace);
     let deleted = delete(admitted.server, &ctx, kind, namespace, &admitted.info.name, &options).await?;
     let answer = match &deleted {
-        Deleted::Pending(object) => encode::answer(200, object, kind, chosen, &ctx),
+        Deleted::Pending(object) => {
+            encode::answer(200, &*versions::object(admitted.server, kind, Arc::clone(object)).await?, kind, chosen, &ctx)
+        }
         Deleted::Gone(object) if returns_object(kind) => encode::answer(200, object, kind, chosen, &ctx),
         Deleted::Gone(object) => Answer::document(200, &success(kind, object), chosen),
     };
@@ -157,7 +160,8 @@ pub(crate) async fn collection_request(admitted: &Admitted<'_>, kind: &Arc<Kind>
     let snapshot = state(admitted.server, &ctx).await?;
     let namespace = Some(admitted.info.namespace.as_str()).filter(|namespace| !namespace.is_empty() && kind.namespaced_scope());
     let prefix = ObjectKey::prefix(&kind.storage(), namespace);
-    let records: Vec<_> = snapshot.view.range(&prefix, None).cloned().collect();
+    let mut records: Vec<_> = snapshot.view.range(&prefix, None).cloned().collect();
+    versions::records(admitted.server, kind, records.iter_mut().collect()).await?;
     let mut items = Vec::new();
     for record in records {
         let Some(object) = snapshot.object(&record).filter(|object| selection.matches(object)) else { continue };
@@ -195,12 +199,24 @@ pub async fn delete(
             snapshot.get(&kind.storage(), namespace, name).ok_or_else(|| ApiError::not_found(&requested.group_resource(), name))?;
         preconditions(requested, &object, options)?;
         admit::validate_delete(ctx, kind, &object)?;
+        let subject = Subject { operation: "DELETE", seen_as: requested, held: kind, subresource: "", namespace, name };
+        // an eviction was reviewed as such
+        if let Some(review) = Review::of(server, ctx, &snapshot, &subject).filter(|_| ctx.subresource.is_empty()) {
+            review.judge(&Value::Null, &object.value()).await?;
+        }
         let step = plan(kind, &object, options, ctx.now);
         let outcome = match &step {
             Step::Nothing => return Ok(Deleted::Pending(object)),
             Step::Remove(last) => commit::remove(server, ctx, &object, last, service_ip::on_delete(kind, &object.value())).await?,
             Step::Mark(marked) => {
-                commit::put(server, ctx, kind, marked, Expect::At(object.resource_version), Companions::default()).await?
+                let mut marked = marked.clone();
+                // readers trust that what is newer than its definition has its defaults
+                if kind.custom.is_some()
+                    && let Some(own) = server.registry.by_kind(marked["apiVersion"].as_str().unwrap_or_default(), &kind.kind)
+                {
+                    own.fill(&mut marked);
+                }
+                commit::put(server, ctx, kind, &marked, Expect::At(object.resource_version), Companions::default()).await?
             }
         };
         match (outcome, step) {
@@ -269,6 +285,9 @@ pub fn plan(kind: &Kind, object: &Object, options: &DeleteOptions, now: Timestam
     let mut value = (*object.value()).clone();
     let grace = grace_period(kind, &value, options);
     settle_finalizers(kind, &mut value, options);
+    if kind.is(&custom::DEFINITIONS) {
+        custom::status::terminate(&mut value, now);
+    }
     if kind.group.is_empty() && kind.plural == "namespaces" {
         return namespace(object, value, now);
     }

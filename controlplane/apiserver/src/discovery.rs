@@ -4,8 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Map, Value, json};
+use trierarch_api::custom::definition::version_rank;
 use trierarch_api::{ApiError, Kind, Scope, Subresource, Verb};
 
+use crate::aggregation::documents;
 use crate::apiserver::ApiServer;
 use crate::authenticate::Headers as _;
 use crate::call::{Admitted, Answer};
@@ -71,12 +73,16 @@ type Group = (String, BTreeMap<String, Vec<Arc<Kind>>>);
 /// Rows by version, by group, in the order of [`ORDER`]; the core group has the empty name.
 fn groups(server: &ApiServer) -> Vec<Group> {
     let mut found: BTreeMap<String, BTreeMap<String, Vec<Arc<Kind>>>> = BTreeMap::new();
-    for row in server.registry.all() {
+    for row in server.registry.served() {
         found.entry(row.group.to_string()).or_default().entry(row.version.to_string()).or_default().push(row);
+    }
+    // a version without rows is an extension server's
+    for ((group, version), _) in documents::versions(server) {
+        found.entry(group).or_default().entry(version).or_default();
     }
     let rank = |group: &str| ORDER.iter().position(|known| *known == group).unwrap_or(ORDER.len());
     let mut list: Vec<_> = found.into_iter().collect();
-    list.sort_by_key(|(group, _)| rank(group));
+    list.sort_by_cached_key(|(group, versions)| (rank(group), versions.values().flatten().all(|row| row.custom.is_some())));
     list
 }
 
@@ -112,7 +118,7 @@ fn aggregated(admitted: &Admitted<'_>) -> Option<&'static str> {
 /// `/api`
 pub(crate) fn api(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
     if let Some(version) = aggregated(admitted) {
-        return Ok(aggregate(admitted, version, |group| group.is_empty()));
+        return Ok(aggregate(admitted, version, &BTreeMap::new(), |group| group.is_empty()));
     }
     let chosen = admitted.choose(false)?;
     let body = json!({
@@ -123,9 +129,9 @@ pub(crate) fn api(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
 }
 
 /// `/apis`
-pub(crate) fn apis(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
+pub(crate) async fn apis(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
     if let Some(version) = aggregated(admitted) {
-        return Ok(aggregate(admitted, version, |group| !group.is_empty()));
+        return Ok(aggregate(admitted, version, &documents::fetch(admitted.server).await, |group| !group.is_empty()));
     }
     let chosen = admitted.choose(false)?;
     let list: Vec<Value> = groups(admitted.server)
@@ -144,19 +150,6 @@ fn group_value(group: &str, versions: &BTreeMap<String, Vec<Arc<Kind>>>) -> Valu
     json!({ "name": group, "versions": entries, "preferredVersion": entries.first() })
 }
 
-/// General availability before beta before alpha, then higher numbers.
-fn version_rank(version: &str) -> (u8, u32, u32) {
-    let rest = version.strip_prefix('v').unwrap_or(version);
-    let number = |text: &str| text.parse().unwrap_or(0);
-    if let Some((major, minor)) = rest.split_once("beta") {
-        (1, number(major), number(minor))
-    } else if let Some((major, minor)) = rest.split_once("alpha") {
-        (0, number(major), number(minor))
-    } else {
-        (2, number(rest), 0)
-    }
-}
-
 /// `/apis/GROUP`
 pub(crate) fn group(admitted: &Admitted<'_>, name: &str) -> Result<Answer, ApiError> {
     let chosen = admitted.choose(false)?;
@@ -172,7 +165,7 @@ pub(crate) fn group(admitted: &Admitted<'_>, name: &str) -> Result<Answer, ApiEr
 pub(crate) fn resources(admitted: &Admitted<'_>, group: &str, version: &str) -> Result<Answer, ApiError> {
     let chosen = admitted.choose(false)?;
     let rows: Vec<Arc<Kind>> =
-        admitted.server.registry.all().into_iter().filter(|row| row.group == group && row.version == version).collect();
+        admitted.server.registry.served().into_iter().filter(|row| row.group == group && row.version == version).collect();
     if rows.is_empty() {
         return Err(ApiError::no_such_path());
     }
@@ -182,12 +175,7 @@ pub(crate) fn resources(admitted: &Admitted<'_>, group: &str, version: &str) -> 
             "name": row.plural, "singularName": row.singular, "namespaced": row.scope == Scope::Namespaced,
             "kind": row.kind, "verbs": verbs(row.verbs),
         });
-        if !row.short_names.is_empty() {
-            entry["shortNames"] = json!(row.short_names);
-        }
-        if !row.categories.is_empty() {
-            entry["categories"] = json!(row.categories);
-        }
+        row.other_names().for_each(|(field, names)| entry[field] = names.into());
         list.push(entry);
         for sub in row.subresources {
             let (sub_group, sub_version, kind) = sub_kind(row, *sub);
@@ -217,7 +205,7 @@ fn verbs(verbs: &[Verb]) -> Vec<&'static str> {
 }
 
 /// Group, version and kind of what a subresource takes or gives.
-fn sub_kind(row: &Kind, sub: Subresource) -> (String, String, String) {
+pub(crate) fn sub_kind(row: &Kind, sub: Subresource) -> (String, String, String) {
     let own = |kind: &str| (row.group.to_string(), row.version.to_string(), kind.to_owned());
     match sub {
         Subresource::Scale => ("autoscaling".to_owned(), "v1".to_owned(), "Scale".to_owned()),
@@ -245,7 +233,7 @@ fn sub_verbs(sub: Subresource) -> &'static [&'static str] {
     }
 }
 
-fn aggregate(admitted: &Admitted<'_>, version: &str, wanted: impl Fn(&str) -> bool) -> Answer {
+fn aggregate(admitted: &Admitted<'_>, version: &str, remote: &BTreeMap<documents::Name, Vec<Value>>, wanted: fn(&str) -> bool) -> Answer {
     let items: Vec<Value> = groups(admitted.server)
         .iter()
         .filter(|(group, _)| wanted(group))
@@ -254,7 +242,13 @@ fn aggregate(admitted: &Admitted<'_>, version: &str, wanted: impl Fn(&str) -> bo
             names.sort_by_key(|version| std::cmp::Reverse(version_rank(version)));
             let list: Vec<Value> = names
                 .iter()
-                .map(|name| json!({ "version": name, "resources": aggregated_resources(group, &versions[*name]), "freshness": "Current" }))
+                .map(|name| {
+                    let resources = match &*versions[*name] {
+                        [] => remote.get(&(group.clone(), (*name).clone())).cloned(),
+                        rows => Some(aggregated_resources(group, rows)),
+                    };
+                    json!({ "version": name, "resources": resources, "freshness": if resources.is_some() { "Current" } else { "Stale" } })
+                })
                 .collect();
             let metadata = if group.is_empty() { json!({}) } else { json!({ "name": group }) };
             json!({ "metadata": metadata, "versions": list })
@@ -288,12 +282,7 @@ fn aggregated_resources(group: &str, rows: &[Arc<Kind>]) -> Vec<Value> {
             entry.insert("scope".to_owned(), json!(scope(row)));
             entry.insert("singularResource".to_owned(), json!(row.singular));
             entry.insert("verbs".to_owned(), json!(verbs(row.verbs)));
-            if !row.short_names.is_empty() {
-                entry.insert("shortNames".to_owned(), json!(row.short_names));
-            }
-            if !row.categories.is_empty() {
-                entry.insert("categories".to_owned(), json!(row.categories));
-            }
+            entry.extend(row.other_names().map(|(field, names)| (field.to_owned(), names.into())));
             let subs: Vec<Value> = row
                 .subresources
                 .iter()

@@ -18,7 +18,7 @@ use crate::negotiate;
 use crate::pipeline::encode;
 use crate::proxy::upgrade;
 use crate::request::{Options, RequestInfo};
-use crate::{delete, discovery, health, list, node_peers, openapi, patch, read, subresource, watch, write};
+use crate::{aggregation, delete, discovery, health, list, node_peers, openapi, patch, read, subresource, watch, write};
 
 /// How long a request may take unless it says otherwise.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(34);
@@ -116,7 +116,7 @@ fn weight(server: &ApiServer, call: &Call, info: &RequestInfo) -> usize {
     if info.path.starts_with("/openapi/") || info.verb == "deletecollection" {
         return sent.max(HEAVY_BYTES);
     }
-    if info.name.is_empty() || !matches!(info.verb.as_str(), "get" | "update" | "patch") {
+    if info.name.is_empty() || !matches!(info.verb.as_str(), "get" | "update" | "patch" | "delete") {
         return sent;
     }
     let stored = server.registry.by_resource(&info.group, &info.version, &info.resource).and_then(|kind| {
@@ -140,16 +140,20 @@ impl Question {
     async fn answer(self) -> Result<Answer, ApiError> {
         let Self { server, call, options, info, user, deadline } = &self;
         let admitted = Admitted { server, call, info, options, user, deadline: *deadline };
+        if let Some(service) = aggregation::find(server, &call.path) {
+            return Box::pin(aggregation::pass_on(&admitted, &service)).await;
+        }
         if !info.is_resource {
             return Box::pin(document(&admitted)).await;
         }
         let answer = Box::pin(resource(&admitted)).await;
-        let deprecated = server.registry.by_resource(&info.group, &info.version, &info.resource).map_or("", |kind| kind.rules.deprecated);
-        if deprecated.is_empty() {
+        let mut warnings = call.warnings.lock().told();
+        let deprecated = server.registry.by_resource(&info.group, &info.version, &info.resource).map(|kind| kind.deprecation());
+        warnings.splice(0..0, deprecated.filter(|text| !text.is_empty()));
+        if warnings.is_empty() {
             return answer;
         }
-        let answer = answer.unwrap_or_else(|error| Answer::error(&error));
-        Ok(answer.header("warning", format!("299 - \"{deprecated}\"")))
+        Ok(encode::warned(answer.unwrap_or_else(|error| Answer::error(&error)), warnings))
     }
 }
 
@@ -205,7 +209,7 @@ async fn document(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
         "/healthz" | "/livez" | "/readyz" => Ok(health::all(server, path, admitted.options).await),
         "/metrics" => Ok(server.metrics.answer(server)),
         "/api" => discovery::api(admitted),
-        "/apis" => discovery::apis(admitted),
+        "/apis" => Box::pin(discovery::apis(admitted)).await,
         "/openapi/v2" => openapi::v2(admitted),
         "/openapi/v3" => openapi::v3_index(server),
         "/openid/v1/jwks" => Ok(Answer::full(200, "application/jwk-set+json", encode::to_bytes(&server.tokens.jwks()))
@@ -234,12 +238,17 @@ async fn document(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
 /// Everything below a group and version.
 async fn resource(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
     let info = admitted.info;
-    let Some(kind) = admitted.server.registry.by_resource(&info.group, &info.version, &info.resource) else {
+    let find = || admitted.server.registry.by_resource(&info.group, &info.version, &info.resource).filter(|kind| kind.is_served());
+    // its definition may have changed through another master a moment ago; what a write does not know it would drop
+    if info.group.contains('.') && find().is_none_or(|kind| kind.custom.is_some() && info.writes()) {
+        admitted.server.fresh_snapshot(admitted.deadline).await?;
+    }
+    let Some(kind) = find() else {
         // POST .../bindings is the old name of a pod's binding
         if info.group.is_empty() && info.resource == "bindings" && info.verb == "create" {
             return Box::pin(subresource::binding::legacy(admitted)).await;
         }
-        let known = admitted.server.registry.all().iter().any(|row| row.group == info.group);
+        let known = admitted.server.registry.of_group(&info.group).iter().any(|row| row.custom.is_none());
         return if known { Err(ApiError::no_such_path()) } else { Ok(no_such_page()) };
     };
     if kind.namespaced_scope() {
@@ -289,6 +298,7 @@ async fn resource(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
 
 async fn sub(admitted: &Admitted<'_>, kind: &Arc<Kind>, which: Subresource) -> Result<Answer, ApiError> {
     let verb = admitted.info.verb.as_str();
+    Box::pin(subresource::review::judge(admitted, kind, which)).await?;
     match (which, verb) {
         (Subresource::Status | Subresource::EphemeralContainers | Subresource::Resize | Subresource::Approval, "get") => {
             Box::pin(read::get_request(admitted, kind)).await

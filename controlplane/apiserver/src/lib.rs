@@ -43,11 +43,16 @@ pub mod table;
 pub mod watch;
 pub mod write;
 
+pub mod aggregation;
+mod definitions;
 pub mod discovery;
 pub mod openapi;
 mod openapi_cache;
 pub mod service_ip;
 pub mod subresource;
+mod versions;
+mod webhook;
+mod webhook_pool;
 
 pub mod proxy;
 pub mod raft_access;

@@ -32,6 +32,8 @@ use crate::view::{StoreSnapshot, object_of, store_error};
 pub struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
+    /// The row of a custom kind: its selectable fields differ by version, and change.
+    custom: Option<Arc<Kind>>,
 }
 
 impl Selection {
@@ -44,13 +46,12 @@ impl Selection {
         let fields = FieldSelector::parse(options.text("fieldSelector")).map_err(|error| ApiError::bad_request(error.to_string()))?;
         let empty = json!({});
         for term in fields.terms() {
-            let known =
-                matches!(term.field.as_str(), "metadata.name" | "metadata.namespace") || (kind.rules.field)(&empty, &term.field).is_some();
+            let known = matches!(term.field.as_str(), "metadata.name" | "metadata.namespace") || kind.field(&empty, &term.field).is_some();
             if !known {
                 return Err(ApiError::bad_request(unknown_field(kind, &term.field)));
             }
         }
-        Ok(Self { labels, fields })
+        Ok(Self { labels, fields, custom: kind.custom.is_some().then(|| Arc::new(kind.clone())) })
     }
 
     /// Whether it takes everything.
@@ -67,7 +68,7 @@ impl Selection {
             || self.fields.matches(|field| match field {
                 "metadata.name" => Some(object.name.clone()),
                 "metadata.namespace" => Some(object.namespace.clone()),
-                other => (object.kind.rules.field)(&object.value(), other),
+                other => self.custom.as_ref().unwrap_or(&object.kind).field(&object.value(), other),
             })
     }
 
@@ -143,7 +144,7 @@ const WHOLE_BYTES_MAX: usize = 128 * 1024;
 struct Source {
     snapshot: StoreSnapshot,
     revision: u64,
-    /// Records of the past, when the list is not of the present.
+    /// Other records than the snapshot has: of the past, or in another version.
     past: Option<Vec<Arc<Record>>>,
     after: Option<Bytes>,
 }
@@ -185,7 +186,7 @@ pub(crate) async fn request(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Result
     let namespace = Some(admitted.info.namespace.as_str()).filter(|namespace| !namespace.is_empty() && kind.namespaced_scope());
     let prefix = ObjectKey::prefix(&storage, namespace);
     let whole = ObjectKey::prefix(&storage, None);
-    let question = Question {
+    let mut question = Question {
         writer: Writer { server: Arc::clone(admitted.server), kind: Arc::clone(kind), chosen, include },
         source: source(admitted, &prefix, &whole).await?,
         whole,
@@ -194,6 +195,9 @@ pub(crate) async fn request(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Result
         selection,
         limit,
     };
+    if kind.custom.is_some() {
+        Box::pin(question.convert()).await?;
+    }
     let selectors = admitted.options.text("labelSelector").len() + admitted.options.text("fieldSelector").len();
     if let Some(answer) = question.answer(SHORT_RECORDS / (1 + selectors / SHORT_SELECTOR_BYTES), SHORT_BYTES) {
         return Ok(answer);
@@ -204,6 +208,19 @@ pub(crate) async fn request(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Result
 }
 
 impl Question {
+    /// Brings what the page may hold into the version that is asked for.
+    async fn convert(&mut self) -> Result<(), ApiError> {
+        let Self { writer: Writer { server, kind, .. }, source, prefix, selection, limit, .. } = self;
+        let after = source.after.as_deref();
+        let records = source.past.get_or_insert_with(|| source.snapshot.view.range(prefix, after).cloned().collect());
+        let may_match =
+            |object: Arc<Object>| selection.labels.matches(&object.labels) && selection.name().is_none_or(|name| name == object.name);
+        let most = if *limit > 0 && selection.fields.is_everything() { *limit } else { usize::MAX };
+        let later = records.iter_mut().filter(|record| after.is_none_or(|after| record.key[..] > *after));
+        let wanted = later.filter(|record| object_of(&server.registry, record).is_some_and(may_match)).take(most).collect();
+        crate::versions::records(server, kind, wanted).await
+    }
+
     /// The answer, if it takes no more than to look at so many records and to encode so many bytes.
     fn answer(&self, records_max: usize, bytes_max: usize) -> Option<Answer> {
         let page = self.cut(records_max)?;
@@ -256,7 +273,7 @@ impl Plain {
     fn new(writer: &Writer, items: Vec<Arc<Record>>, list_meta: &Value) -> Self {
         let kind = Arc::clone(&writer.kind);
         let head =
-            format!("{{\"kind\":\"{}List\",\"apiVersion\":\"{}\",\"metadata\":{list_meta},\"items\":[", kind.kind, kind.api_version());
+            format!("{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{list_meta},\"items\":[", kind.list_kind(), kind.api_version());
         Self { server: Arc::clone(&writer.server), kind, items: items.into_iter(), before: Some(Bytes::from(head)) }
     }
 
@@ -414,12 +431,12 @@ impl Writer {
         let value = match chosen.form {
             Form::Object if chosen.encoding == Encoding::Protobuf => {
                 let items = objects().map(|object| encode::shared_value(&object, kind));
-                let list = format!("{}List", kind.kind);
+                let list = kind.list_kind();
                 return Bytes::from(protobuf::list_to_bytes(&kind.api_version(), &list, list_meta, items).unwrap_or_default());
             }
             Form::Object => {
                 let items: Vec<Value> = objects().map(|object| encode::value_of(&object, kind)).collect();
-                json!({"kind": format!("{}List", kind.kind), "apiVersion": kind.api_version(), "metadata": list_meta, "items": items})
+                json!({"kind": kind.list_kind(), "apiVersion": kind.api_version(), "metadata": list_meta, "items": items})
             }
             Form::Metadata => {
                 let items: Vec<Value> = objects().map(|object| encode::partial(&object)).collect();

@@ -1,8 +1,11 @@
 //! OpenAPI documents, made from the rows.
 
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde_json::{Map, json};
-use trierarch_api::{ApiError, openapi};
+use trierarch_api::{ApiError, Kind, openapi};
 
 use crate::apiserver::ApiServer;
 use crate::authenticate::Headers as _;
@@ -32,7 +35,7 @@ fn answer(admitted: &Admitted<'_>, document: &Document) -> Answer {
 pub(crate) fn v2(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
     let accept = admitted.call.headers.get("accept").unwrap_or("*/*");
     let server = admitted.server;
-    let rows = server.registry.all().len();
+    let rows = stamp(&server.registry.all());
     let media = negotiate::clauses(accept).iter().find_map(|clause| match clause.media {
         JSON | "*/*" | "application/*" => Some(JSON),
         GNOSTIC | GNOSTIC_OLD => Some(GNOSTIC),
@@ -49,14 +52,24 @@ pub(crate) fn v2(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
     Ok(answer(admitted, &document))
 }
 
-/// `/openapi/v3`: the documents there are, with the hashes under which they never change.
+/// Changes with any of these rows.
+fn stamp(rows: &[Arc<Kind>]) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    for row in rows {
+        (&row.plural, row.custom.as_ref().map(|custom| custom.definition.resource_version)).hash(&mut hasher);
+    }
+    hasher.finish()
+}
+
+/// `/openapi/v3`: the documents there are. Every `kubectl apply` asks, so none is made for it; clients keep them by their `ETag`.
 pub(crate) fn v3_index(server: &ApiServer) -> Result<Answer, ApiError> {
-    let rows = server.registry.all().len();
     let mut paths = Map::new();
-    for (path, group, version) in openapi::v3_paths(&server.registry) {
-        if let Some(document) = server.documents.get(rows, &path, || openapi::v3(&server.registry, &group, &version)) {
-            paths.insert(path.clone(), json!({ "serverRelativeURL": format!("/openapi/v3/{path}?hash={}", document.hash) }));
-        }
+    for (path, group, _) in openapi::v3_paths(&server.registry) {
+        let url = format!("/openapi/v3/{path}?hash={:016X}", stamp(&server.registry.of_group(&group)));
+        paths.insert(path, json!({ "serverRelativeURL": url }));
+    }
+    for ((group, version), _) in crate::aggregation::documents::versions(server).into_iter().filter(|(_, is_available)| *is_available) {
+        paths.insert(format!("apis/{group}/{version}"), json!({ "serverRelativeURL": format!("/openapi/v3/apis/{group}/{version}") }));
     }
     Ok(Answer::json(200, &json!({ "paths": paths })))
 }
@@ -68,7 +81,7 @@ pub(crate) fn v3(admitted: &Admitted<'_>, path: &str) -> Result<Answer, ApiError
     let (_, group, version) = found.ok_or_else(ApiError::no_such_path)?;
     let document = server
         .documents
-        .get(server.registry.all().len(), path, || openapi::v3(&server.registry, &group, &version))
+        .get(stamp(&server.registry.of_group(&group)), path, || openapi::v3(&server.registry, &group, &version))
         .ok_or_else(ApiError::no_such_path)?;
     Ok(answer(admitted, &document))
 }

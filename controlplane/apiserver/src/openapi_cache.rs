@@ -20,35 +20,38 @@ pub(crate) struct Document {
 
 pub(crate) const JSON: &str = "application/json";
 
-/// Documents by path; forgotten when the rows change.
+/// What is kept of all documents but the last one: those of a thousand definitions are large, and seldom read twice.
+const BYTES_MAX: usize = 8 << 20;
+
+/// Documents by path, each with the stamp of the rows that it was made of.
 #[derive(Default)]
 pub struct Documents {
-    made: Mutex<(usize, HashMap<String, Arc<Document>>)>,
+    made: Mutex<HashMap<String, (u64, Arc<Document>)>>,
 }
 
 impl Documents {
-    pub(crate) fn get(&self, rows: usize, path: &str, make: impl FnOnce() -> Option<Value>) -> Option<Arc<Document>> {
+    pub(crate) fn get(&self, rows: u64, path: &str, make: impl FnOnce() -> Option<Value>) -> Option<Arc<Document>> {
         self.get_bytes(rows, path, JSON, || make().map(|value| wire::to_bytes(&value)))
     }
 
     pub(crate) fn get_bytes(
         &self,
-        rows: usize,
+        rows: u64,
         path: &str,
         media: &'static str,
         make: impl FnOnce() -> Option<Bytes>,
     ) -> Option<Arc<Document>> {
         let mut made = self.made.lock();
-        if made.0 != rows {
-            *made = (rows, HashMap::new());
-        }
-        if let Some(found) = made.1.get(path) {
+        if let Some((_, found)) = made.get(path).filter(|(stamp, _)| *stamp == rows) {
             return Some(Arc::clone(found));
         }
         let bytes = make()?;
         let hash = hex::encode_upper(Sha256::digest(&bytes));
         let document = Arc::new(Document { bytes, hash, media });
-        made.1.insert(path.to_owned(), Arc::clone(&document));
+        if made.values().map(|(_, kept)| kept.bytes.len()).sum::<usize>() > BYTES_MAX {
+            made.clear();
+        }
+        made.insert(path.to_owned(), (rows, Arc::clone(&document)));
         Some(document)
     }
 }

@@ -97,6 +97,11 @@ pub fn change<'a>(
     name: &'a str,
 ) -> Result<impl Fn(Option<&Value>) -> Result<Value, ApiError> + Send + Sync + 'a, ApiError> {
     let parsed = match way {
+        Type::Strategic if kind.custom.is_some() => {
+            let accepted = "application/json-patch+json, application/merge-patch+json, application/apply-patch+yaml";
+            let why = format!("the body of the request was in an unknown format - accepted media types include: {accepted}");
+            return Err(ApiError::new(Reason::UnsupportedMediaType, why));
+        }
         Type::Json => Value::Null,
         Type::Merge | Type::Strategic => {
             let (patch, duplicates) = json::read(body)?;

@@ -24,10 +24,11 @@ pub(crate) async fn get_request(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Re
 /// 404
 pub(crate) async fn object(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Result<Arc<Object>, ApiError> {
     let name = &admitted.info.name;
-    state(admitted)
+    let stored = state(admitted)
         .await?
         .get(&kind.storage(), object_namespace(kind, &admitted.info.namespace), name)
-        .ok_or_else(|| ApiError::not_found(&kind.group_resource(), name))
+        .ok_or_else(|| ApiError::not_found(&kind.group_resource(), name))?;
+    crate::versions::object(admitted.server, kind, stored).await
 }
 
 /// The state a read asks for: the newest without `resourceVersion`, any with `0`, else at least that one.
@@ -46,7 +47,7 @@ pub(crate) async fn state(admitted: &Admitted<'_>) -> Result<StoreSnapshot, ApiE
 pub(crate) async fn at_least(admitted: &Admitted<'_>, revision: u64) -> Result<StoreSnapshot, ApiError> {
     let wait = admitted.deadline.left().min(std::time::Duration::from_secs(3));
     let view = admitted.server.store.view_at_least(revision, wait).await.map_err(|error| store_error(&error))?;
-    Ok(StoreSnapshot::new(view, Arc::clone(&admitted.server.registry)))
+    Ok(admitted.server.snapshot_of(view))
 }
 
 /// Reads a `resourceVersion` parameter.

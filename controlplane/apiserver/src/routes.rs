@@ -49,6 +49,7 @@ pub(crate) fn call(head: &Parts, incoming: Slot, peer: &Arc<Peer>, place: &Arc<P
         peer: Arc::clone(peer),
         incoming,
         place: Some(Arc::clone(place)),
+        warnings: Arc::default(),
         switches: switches && is_resource(head.uri.path()),
     }
 }

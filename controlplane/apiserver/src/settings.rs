@@ -18,6 +18,8 @@ pub struct Settings {
     pub client_ca: Vec<CertificateDer<'static>>,
     /// Authorities of front proxies, whose `X-Remote-*` headers are believed.
     pub front_proxy_ca: Vec<CertificateDer<'static>>,
+    /// Issues a certificate of one of them, with which this master calls extension servers.
+    pub front_proxy_identity: Option<Arc<dyn Fn() -> Option<rustls::sign::CertifiedKey> + Send + Sync>>,
     /// PEM of the cluster authority, for `kube-root-ca.crt` and the bootstrap discovery document.
     pub cluster_ca_pem: String,
     /// Service account tokens.
@@ -69,6 +71,7 @@ impl Settings {
         Self {
             client_ca: Vec::new(),
             front_proxy_ca: Vec::new(),
+            front_proxy_identity: None,
             cluster_ca_pem: String::new(),
             service_account,
             token_seconds_max: TOKEN_SECONDS_MAX,

@@ -36,26 +36,13 @@ impl Include {
 
 /// A table of rows.
 pub fn table(kind: &Kind, rows: Vec<Value>, list_meta: Value, headers: bool) -> Value {
-    let columns: Value = if headers {
-        kind.rules
-            .columns
-            .iter()
-            .map(|column| {
-                json!({
-                    "name": column.name, "type": column.kind, "format": column.format,
-                    "description": column.description, "priority": column.priority,
-                })
-            })
-            .collect()
-    } else {
-        Value::Null
-    };
+    let columns = headers.then(|| kind.columns());
     json!({ "kind": "Table", "apiVersion": "meta.k8s.io/v1", "metadata": list_meta, "columnDefinitions": columns, "rows": rows })
 }
 
 /// An object's row.
 pub fn row(kind: &Kind, value: &Value, include: Include, now: Timestamp) -> Value {
-    let mut row = json!({ "cells": (kind.rules.cells)(value, now) });
+    let mut row = json!({ "cells": kind.cells(value, now) });
     match include {
         Include::None => row["object"] = Value::Null,
         Include::Metadata => {

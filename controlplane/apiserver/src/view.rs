@@ -3,7 +3,7 @@
 use std::any::Any;
 use std::sync::Arc;
 
-use trierarch_api::{ApiError, GroupResource, IndexTerm, Object, ObjectKey, Reason, Registry, Snapshot};
+use trierarch_api::{ApiError, GroupResource, IndexTerm, Kind, Object, ObjectKey, Reason, Registry, Scope, Snapshot};
 use trierarch_raft::{Record, StoreError, View};
 
 /// All objects at one revision, over the store's view.
@@ -42,8 +42,14 @@ struct Unreadable;
 
 fn parse(registry: &Registry, record: &Record) -> Result<Object, String> {
     let key = ObjectKey::parse(&record.key).ok_or("the key is no object's")?;
-    let kind = registry.by_storage(&key.resource).ok_or("no such kind")?;
+    let kind = registry.by_storage(&key.resource).unwrap_or_else(|| undefined(key));
     Object::decode(kind, record.value.clone(), record.split, record.revision).map_err(|error| error.to_string())
+}
+
+/// Stands for a row whose definition is gone, or not yet followed: watchers must still hear of its objects.
+fn undefined(key: ObjectKey) -> Arc<Kind> {
+    let scope = if key.namespace.is_empty() { Scope::Cluster } else { Scope::Namespaced };
+    Arc::new(Kind { group: key.resource.group, plural: key.resource.resource, scope, ..Kind::cluster("", "", "", "", "") })
 }
 
 impl Snapshot for StoreSnapshot {
@@ -59,6 +65,10 @@ impl Snapshot for StoreSnapshot {
     fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Object>> {
         let prefix = ObjectKey::prefix(resource, namespace);
         self.view.range(&prefix, None).filter_map(|record| self.object(record)).collect()
+    }
+
+    fn all_by_term(&self, _: &Registry, term: &IndexTerm) -> Vec<Arc<Object>> {
+        self.view.by_term(&term.to_bytes(), b"").filter_map(|record| self.object(record)).collect()
     }
 
     fn by_term(&self, resource: &GroupResource, namespace: Option<&str>, term: &IndexTerm) -> Vec<Arc<Object>> {

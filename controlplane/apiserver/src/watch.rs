@@ -2,7 +2,7 @@
 //!
 //! A watch holds a position, not a queue: what its client has not read yet is encoded when the client comes for it, or shared with others.
 
-use std::collections::VecDeque;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use rand::RngExt as _;
 use serde_json::{Value, json};
-use trierarch_api::{ApiError, Kind, Object, ObjectKey, Path, Problems, Reason, Snapshot as _, protobuf};
-use trierarch_raft::{Event, EventKind, WatchError, Watcher};
+use trierarch_api::{ApiError, Kind, Object, ObjectKey, Path, Problems, Reason, Snapshot as _, Uid, protobuf};
+use trierarch_raft::{Event, EventKind, Record, WatchError, Watcher};
 
 use crate::apiserver::ApiServer;
 use crate::call::{Admitted, Answer, Body};
@@ -20,9 +20,9 @@ use crate::clock::{self, Deadline};
 use crate::list::Selection;
 use crate::negotiate::{Encoding, Form};
 use crate::pipeline::encode;
-use crate::read;
 use crate::table::{self, Include};
 use crate::view::{StoreSnapshot, object_of};
+use crate::{definitions, read, versions};
 
 /// The media type of a watch whose events are protobuf.
 const PROTOBUF_STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";
@@ -43,6 +43,8 @@ const TABLE_SECONDS: i64 = 10;
 const MOMENT: u32 = 1 << 16;
 /// After so many objects without one that the client sees, others have their turn.
 const RECORDS_AT_ONCE: usize = 1000;
+/// Fewer of those that may have to be converted first.
+const CUSTOM_AT_ONCE: usize = 32;
 
 /// What a client hears of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,6 +141,7 @@ pub(crate) async fn start(
         due: None,
         ended: false,
         sent: 0,
+        converted: HashMap::new(),
     };
     match watch.begin(admitted, &prefix, version, initial).await {
         Ok(()) => {}
@@ -188,6 +191,8 @@ struct Watch {
     due: Option<Deadline>,
     ended: bool,
     sent: u64,
+    /// What is told next and is not stored as this row shows it, by uid and revision.
+    converted: HashMap<(Uid, u64), Arc<Object>>,
 }
 
 /// A state, and how far it has been shown.
@@ -231,12 +236,12 @@ impl Watch {
         let (mut last, mut goes_on) = (None, false);
         let snapshot = initial.snapshot.clone();
         for (count, record) in snapshot.view.range(&initial.prefix, initial.after.as_deref()).enumerate() {
-            if count >= RECORDS_AT_ONCE || piece.len() >= PIECE_BYTES || !self.queue.is_empty() {
+            if count >= self.records_at_once() || piece.len() >= PIECE_BYTES || !self.queue.is_empty() {
                 goes_on = true;
                 break;
             }
-            if let Some(object) = snapshot.object(record).filter(|object| self.sees(object)) {
-                let line = if record.value.len() >= SHARED_BYTES_MIN {
+            if let Some(object) = self.object(record).filter(|object| self.sees(object)) {
+                let line = if record.value.len() >= SHARED_BYTES_MIN && self.kind.custom.is_none() {
                     let id = (record.key.clone(), record.revision, self.id(Told::Added));
                     self.server.first_events.get(id, || self.line(Told::Added, &object, object.resource_version))
                 } else {
@@ -290,6 +295,37 @@ impl Watch {
         }
     }
 
+    fn records_at_once(&self) -> usize {
+        if self.kind.custom.is_some() { CUSTOM_AT_ONCE } else { RECORDS_AT_ONCE }
+    }
+
+    /// Gets these custom objects ready to be told, by the present definition. If that fails, the watch ends.
+    async fn convert(&mut self, records: Vec<Arc<Record>>) -> bool {
+        let snapshot = self.server.snapshot();
+        // a table keeps the columns that it began with
+        if let Some(now) = definitions::current(&self.server.registry, &self.kind).ok().filter(|_| self.form != Form::Table) {
+            self.kind = now;
+        }
+        let (before, mut missing) = (std::mem::take(&mut self.converted), Vec::new());
+        for object in records.iter().filter_map(|record| snapshot.object(record)).filter(|object| versions::differs(&self.kind, object)) {
+            match before.get(&state_of(&object)) {
+                Some(known) => self.converted.extend([(state_of(known), Arc::clone(known))]),
+                None => missing.push(object),
+            }
+        }
+        let converted = versions::objects(&self.server, &self.kind, &missing).await;
+        match converted {
+            Ok(shown) => self.converted.extend(shown.into_iter().map(|object| (state_of(&object), object))),
+            Err(error) => self.fail(&error),
+        }
+        !self.ended
+    }
+
+    fn object(&self, record: &Record) -> Option<Arc<Object>> {
+        let stored = object_of(&self.server.registry, record)?;
+        Some(if self.converted.is_empty() { stored } else { self.converted.get(&state_of(&stored)).cloned().unwrap_or(stored) })
+    }
+
     fn sees(&self, object: &Object) -> bool {
         self.name.as_ref().is_none_or(|name| *name == object.name) && self.selection.matches(object)
     }
@@ -307,7 +343,11 @@ impl Watch {
                 return None;
             }
             if let Some(initial) = self.initial.take() {
-                self.show(initial);
+                let next =
+                    || initial.snapshot.view.range(&initial.prefix, initial.after.as_deref()).take(CUSTOM_AT_ONCE).cloned().collect();
+                if self.kind.custom.is_none() || self.convert(next()).await {
+                    self.show(initial);
+                }
                 if self.queue.is_empty() {
                     tokio::task::yield_now().await;
                 }
@@ -328,6 +368,10 @@ impl Watch {
                         self.sent = events.iter().map(|event| event.revision).fold(self.sent, u64::max);
                         self.events = events.into();
                         self.due = watcher.holds_room().then(|| Deadline::after(TIMEOUT_WHEN_OTHERS_WAIT));
+                        if self.kind.custom.is_some() {
+                            let records = self.events.iter().flat_map(|event| event.previous.iter().chain([&event.record])).cloned().collect();
+                            self.convert(records).await;
+                        }
                     }
                     Err(error) => self.fail(&watch_error(&error)),
                 },
@@ -348,9 +392,8 @@ impl Watch {
     }
 
     fn told(&mut self, event: &Event) -> Option<Bytes> {
-        let registry = &self.server.registry;
-        let object = object_of(registry, &event.record)?;
-        let previous = event.previous.as_ref().and_then(|record| object_of(registry, record));
+        let object = self.object(&event.record)?;
+        let previous = event.previous.as_ref().and_then(|record| self.object(record));
         let before = previous.as_ref().map(|object| self.sees(object));
         let told = transition(event.kind, before, self.sees(&object))?;
         // what goes out of view is shown as it was last seen
@@ -358,6 +401,12 @@ impl Watch {
             (Told::Deleted, EventKind::Put, Some(previous)) => previous,
             _ => object,
         };
+        if self.kind.custom.is_some() && (self.form == Form::Table || !self.converted.is_empty()) {
+            // other watchers may read another version, or by another definition
+            let line = self.line(told, &shown, event.revision);
+            self.headers_sent = true;
+            return Some(line);
+        }
         let id = self.id(told);
         if let Some((_, line)) = event.encoded.lock().iter().find(|(known, _)| *known == id) {
             self.headers_sent = true;
@@ -448,6 +497,10 @@ impl Watch {
         self.queue.push_back(piece);
         self.ended = true;
     }
+}
+
+fn state_of(object: &Object) -> (Uid, u64) {
+    (object.uid.clone(), object.resource_version)
 }
 
 fn at_revision(mut value: Value, revision: u64) -> Value {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::Value;
+use trierarch_api::custom::DEFINITIONS;
 use trierarch_api::{ApiError, Kind, Object, Path, Problems, Reason, Snapshot as _, Subresource, Verb};
 
 use crate::apiserver::ApiServer;
@@ -13,6 +14,7 @@ use crate::pipeline::convert::convert;
 use crate::pipeline::{Ctx, admit, decode, encode, metadata};
 use crate::request::RequestInfo;
 use crate::view::StoreSnapshot;
+use crate::{definitions, versions};
 
 /// How often a generated name may collide, or a creation lose a race for what it needs, before the client hears of it.
 const TRIES: usize = 8;
@@ -61,12 +63,10 @@ pub(crate) async fn state(server: &ApiServer, ctx: &Ctx) -> Result<StoreSnapshot
     if ctx.local { Ok(server.snapshot()) } else { server.fresh_snapshot(ctx.deadline).await }
 }
 
-/// The row under which objects of a row are stored.
+/// The row in which a write through this one is decided: see [`Attempt::kind`].
 pub(crate) fn stored_row(server: &ApiServer, kind: &Arc<Kind>) -> Arc<Kind> {
-    match &kind.stored_as {
-        Some(resource) => server.registry.by_storage(resource).unwrap_or_else(|| Arc::clone(kind)),
-        None => Arc::clone(kind),
-    }
+    let resource = kind.stored_as.as_ref().filter(|_| kind.custom.is_none());
+    resource.and_then(|resource| server.registry.by_storage(resource)).unwrap_or_else(|| Arc::clone(kind))
 }
 
 /// Stores a new object.
@@ -96,9 +96,11 @@ async fn create_new(
     let generates = metadata::text(&value, "name").is_empty() && !metadata::text(&value, "generateName").is_empty();
     let uid = uuid::Uuid::new_v4().to_string();
     let mut last = None;
-    let mut turn = None;
+    // new definitions all compete for names
+    let mut turn = if kind.is(&DEFINITIONS) { Some(server.quota_lines.turn("~definitions").await) } else { None };
     for _ in 0..TRIES {
         let snapshot = state(server, ctx).await?;
+        let kind = &definitions::current(&server.registry, kind)?;
         let mut object = value.clone();
         if generates {
             let name = metadata::generated(metadata::text(&object, "generateName"));
@@ -116,7 +118,7 @@ async fn create_new(
                     }
                     return Err(ApiError::already_exists(&requested.group_resource(), &name));
                 }
-                return Ok(stored);
+                return versions::object(server, kind, stored).await;
             }
             Outcome::Lost => {
                 let taken = ApiError::already_exists(&requested.group_resource(), &name);
@@ -175,11 +177,13 @@ pub async fn update(server: &ApiServer, ctx: &Ctx, target: &Target<'_>, source: 
     let kind = &stored_row(server, target.kind);
     loop {
         let snapshot = state(server, ctx).await?;
+        let kind = &definitions::current(&server.registry, kind)?;
         let found = snapshot.get(&kind.storage(), target.namespace, target.name);
         let Some(old) = found else {
             return missing(server, ctx, target, source).await;
         };
-        let seen = encode::value_of(&old, target.kind);
+        let shown = versions::object(server, kind, Arc::clone(&old)).await?;
+        let seen = encode::value_of(&shown, target.kind);
         let (mut new, applied) = match &source {
             Source::Whole(value) => (value.clone(), false),
             Source::From(change) => (change(Some(&seen))?, false),
@@ -217,8 +221,8 @@ pub async fn update(server: &ApiServer, ctx: &Ctx, target: &Target<'_>, source: 
         // whether losing the race is the client's affair
         let stated = matches!(source, Source::Whole(_)) && expected.is_some();
         let attempt = Attempt { server, ctx, snapshot: &snapshot, kind, seen_as: target.kind, applied };
-        match Box::pin(attempt.replace(&old, new, target.sub)).await? {
-            Outcome::Done(object) => return Ok(Updated { object, created: false }),
+        match Box::pin(attempt.replace(&old, shown.value(), new, target.sub)).await? {
+            Outcome::Done(object) => return Ok(Updated { object: versions::object(server, kind, object).await?, created: false }),
             Outcome::Lost if stated => return Err(ApiError::modified(&target.kind.group_resource(), &old.name)),
             Outcome::Lost | Outcome::CompanionLost(_) => {}
         }

@@ -300,28 +300,3 @@ async fn certificates_are_asked_for_in_ones_own_name() {
     admin.make(REQUESTS, request("jane", "dev", client, None)).await;
     server.stop().await;
 }
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn labels_that_nobody_enforces_are_warned_of() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let server = Standalone::start(dir.path(), 0).await;
-    let admin = Caller::admin(&server);
-    let mut namespace = json!({"metadata": {"name": "shop", "labels": {"a": "b"}}});
-    let (code, _, warnings) = admin.send("POST", "/api/v1/namespaces", &namespace).await;
-    assert_eq!((code, warnings), (201, Vec::new()));
-    namespace["metadata"]["labels"]["pod-security.kubernetes.io/enforce"] = json!("restricted");
-    for (method, path, name) in [("PUT", "/api/v1/namespaces/shop", "shop"), ("POST", "/api/v1/namespaces", "other")] {
-        namespace["metadata"]["name"] = json!(name);
-        let (code, answer, warnings) = admin.send(method, path, &namespace).await;
-        assert!(code < 300, "{answer}");
-        assert!(
-            warnings.len() == 1 && warnings[0].contains("pod-security.kubernetes.io/enforce: this cluster does not enforce"),
-            "{warnings:?}"
-        );
-    }
-    let label = json!({"metadata": {"labels": {"pod-security.kubernetes.io/warn": "baseline"}}});
-    let patching = admin.with("content-type", "application/merge-patch+json");
-    let (code, _, warnings) = patching.send("PATCH", "/api/v1/namespaces/default", &label).await;
-    assert!(code == 200 && warnings.len() == 1 && warnings[0].contains("pod-security.kubernetes.io/warn"), "{warnings:?}");
-    server.stop().await;
-}

@@ -211,7 +211,7 @@ impl FakeCluster {
     fn check(&self, resource: &GroupResource, object: Value, old: Option<&Value>, status: bool) -> Result<Value, ApiError> {
         let kind = self.registry.by_storage(resource).ok_or_else(ApiError::no_such_path)?;
         let (mut object, _) = decode::checked(&kind, object)?.finish(&kind, FieldValidation::Strict)?;
-        (kind.rules.default)(&mut object);
+        kind.fill(&mut object);
         decode::normalise(&kind, &mut object);
         let mut problems = Problems::default();
         match old {
@@ -395,7 +395,7 @@ impl State {
             let kind: Arc<Kind> = registry.by_storage(&key.resource).expect("the resource is registered");
             object["apiVersion"] = json!(kind.api_version());
             object["kind"] = json!(kind.kind);
-            (kind.rules.default)(&mut object);
+            kind.fill(&mut object);
             decode::normalise(&kind, &mut object);
             Arc::new(Object::from_value(kind, &object, revision).expect("the object is readable"))
         });

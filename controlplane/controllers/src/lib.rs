@@ -13,6 +13,7 @@ use jiff::Timestamp;
 pub mod action;
 pub mod clock;
 pub mod cluster;
+pub mod definitions;
 pub mod departure;
 pub mod deployment;
 pub mod endpoint_slice;
@@ -34,6 +35,7 @@ pub mod pod_gc;
 pub mod replica_set;
 pub mod resource_quota;
 pub mod resources;
+pub mod role_aggregation;
 pub mod root_ca;
 pub mod runner;
 pub mod service_account;
@@ -80,6 +82,8 @@ pub fn all_hearing(
         Arc::new(endpoint_slice_mirroring::Mirroring),
         Arc::new(departure::Departures::default()),
         Arc::new(resource_quota::ResourceQuotas::new(Arc::clone(&registry))),
+        Arc::new(definitions::Definitions(Arc::clone(&registry))),
+        Arc::new(role_aggregation::RoleAggregation),
         Arc::new(garbage_collector::GarbageCollector::new(registry)),
         Arc::new(pod_gc::PodGc::new(config.terminated_pods_max)),
         Arc::new(event_ttl::EventTtl::new(config.event_ttl)),

@@ -14,5 +14,6 @@ pub const REPLICATION_CONTROLLERS: GroupResource = GroupResource::new("", "repli
 pub const REPLICA_SETS: GroupResource = GroupResource::new("apps", "replicasets");
 pub const DEPLOYMENTS: GroupResource = GroupResource::new("apps", "deployments");
 pub const RESOURCE_QUOTAS: GroupResource = GroupResource::new("", "resourcequotas");
+pub const CLUSTER_ROLES: GroupResource = GroupResource::new("rbac.authorization.k8s.io", "clusterroles");
 pub const LEASES: GroupResource = GroupResource::new("coordination.k8s.io", "leases");
 pub const EVENTS: GroupResource = GroupResource::new("", "events");

@@ -182,7 +182,7 @@ pub fn store(kind: &Arc<Kind>, object: Value) -> Result<(), ApiError> {
     let (rules, now) = (&kind.rules, Timestamp::UNIX_EPOCH);
     let facts = RequestFacts { user: "somebody".to_owned(), groups: Vec::new(), now };
     let mut object = decode::checked(kind, object)?.object;
-    (rules.default)(&mut object);
+    kind.fill(&mut object);
     managed_fields::track_update(kind, None, &mut object, &writer());
     let stated = object.get("status").cloned();
     (rules.prepare_create)(&mut object, &facts);
@@ -193,6 +193,7 @@ pub fn store(kind: &Arc<Kind>, object: Value) -> Result<(), ApiError> {
     decode::normalise(kind, &mut object);
     let mut problems = Problems::default();
     (rules.validate)(&object, &mut problems);
+    kind.check(&object, None, &mut problems);
     (rules.validate_create)(&object, &mut problems);
     (rules.validate_status)(&object, &object, &mut problems);
     let mut changed = object.clone();

@@ -255,6 +255,15 @@ fn client(bundle: &Bundle, request: &LeafRequest, now: Timestamp) -> Result<rust
         .with_client_auth_cert(chain, key)?)
 }
 
+/// What extension servers know masters as.
+pub(crate) const FRONT_PROXY: &str = "front-proxy-client";
+
+/// Made for each connection, so it needs no renewal.
+pub(crate) fn front_proxy(authority: &super::Authority) -> Option<rustls::sign::CertifiedKey> {
+    let (chain, key) = pair(&authority.issue(&LeafRequest::client(FRONT_PROXY, None), crate::clock::now()).ok()?).ok()?;
+    rustls::sign::CertifiedKey::from_der(chain, key, &provider()).ok()
+}
+
 /// Where a master keeps its bundle.
 pub fn bundle_path(data_dir: &Path) -> PathBuf {
     data_dir.join("pki").join("bundle.json")

@@ -10,6 +10,7 @@
 #![allow(clippy::print_stdout, clippy::print_stderr, reason = "a test runner talks to people")]
 
 mod daily;
+mod extend;
 mod faults;
 mod shop;
 
@@ -72,6 +73,9 @@ fn main() -> ExitCode {
         .step("no_request_was_dropped_by_rollouts", faults::no_request_was_dropped)
         .step("a_deleted_pod_is_replaced", |world| daily::delete_pod(&world.cluster))
         .step("mistakes_with_the_shop_are_refused", |world| daily::mistakes(&world.cluster))
+        .step("a_definition_comes_and_goes", |world| extend::a_definition_comes_and_goes(&world.cluster))
+        .step("an_account_gets_its_token_and_rules", |world| extend::an_account_gets_its_token_and_rules(&world.cluster))
+        .step("an_extension_server_is_away", |world| extend::an_extension_server_is_away(&world.cluster))
         .step("killed_agents_find_their_containers_again", faults::killed_agents_find_their_containers);
     for round in 1..=5 {
         steps.step(&format!("the_leader_is_killed_{round}_of_5"), move |world| faults::leader_is_killed(world, round));

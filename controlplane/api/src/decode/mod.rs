@@ -13,7 +13,9 @@ use serde_json::{Map, Value};
 
 use self::budget::{Budget, Excess};
 use self::complaints::Complaints;
+use crate::constraints::Node;
 use crate::kind::Kind;
+use crate::problem::{Path, Problems};
 use crate::quantity::Quantity;
 use crate::schema::{Field, Schema, Type};
 use crate::status::{ApiError, Reason};
@@ -153,7 +155,9 @@ pub fn object(kind: &Kind, body: &[u8], validation: FieldValidation) -> Result<(
     let read = json::read(body, &mut Budget::default());
     let (value, duplicates) = read.map_err(|error| error.refuse(|why| unrecognized(kind, body, &format!("{NO_KIND}{why}"))))?;
     let mut decoded = recognized(kind, body, value)?;
-    if validation != FieldValidation::Ignore && !(duplicates.is_empty() && decoded.strict.is_empty()) {
+    if kind.custom.is_some() {
+        decoded.strict.splice(0..0, duplicates);
+    } else if validation != FieldValidation::Ignore && !(duplicates.is_empty() && decoded.strict.is_empty()) {
         decoded.strict = complaints::of_body(&crate::schema::of(kind), body);
     }
     decoded.finish(kind, validation)
@@ -218,6 +222,9 @@ pub fn checked(kind: &Kind, mut value: Value) -> Result<Decoded, ApiError> {
     if let Some(why) = no_kind(&value) {
         return Err(ApiError::bad_request(why));
     }
+    if let Some(custom) = &kind.custom {
+        return checked_custom(kind, custom.node(), value);
+    }
     let expected = kind.api_version();
     let stated = |field: &str| value[field].as_str().filter(|text| !text.is_empty()).map(str::to_owned);
     let (version, name) = (stated("apiVersion"), stated("kind"));
@@ -234,6 +241,29 @@ pub fn checked(kind: &Kind, mut value: Value) -> Result<Decoded, ApiError> {
     match typed(&schema, &mut value, &mut strict) {
         Ok(()) => Ok(Decoded { object: value, strict }),
         Err(why) => Err(cannot_be_handled(kind, &value, &why)),
+    }
+}
+
+/// Values of wrong types are left to validation, outside of `metadata`.
+fn checked_custom(kind: &Kind, node: &Node, mut value: Value) -> Result<Decoded, ApiError> {
+    let ([version, name], expected) = (["apiVersion", "kind"].map(|field| value[field].as_str().unwrap_or_default()), kind.api_version());
+    if name.is_empty() {
+        return Err(cannot_be_handled(kind, &value, "Object 'Kind' is missing"));
+    }
+    if version != expected {
+        return Err(ApiError::bad_request(format!(
+            "the API version in the data ({version}) does not match the expected API version ({expected})"
+        )));
+    }
+    if name != kind.kind {
+        let mut problems = Problems::default();
+        problems.invalid(&Path::new("kind"), name, format!("must be {}", kind.kind));
+        return Err(ApiError::invalid(kind, crate::kinds::text(&value, &["metadata", "name"]), &problems));
+    }
+    let pruned = node.prune(&mut value);
+    match pruned.error {
+        Some(why) => Err(cannot_be_handled(kind, &value, &why)),
+        None => Ok(Decoded { object: value, strict: pruned.unknown }),
     }
 }
 
@@ -254,6 +284,10 @@ pub fn named(name: &str, body: &[u8]) -> Result<Value, ApiError> {
 /// Puts an object into the form that a Go server would write it in: what the schema does not know is dropped, zero values follow their
 /// tags. Use it after defaults and strategies, before storing.
 pub fn normalise(kind: &Kind, value: &mut Value) {
+    if let Some(custom) = &kind.custom {
+        custom.node().prune(value);
+        return;
+    }
     // what a rule wrote has the right types; what it has not is kept as it is
     let mut copy = value.clone();
     if typed(&crate::schema::of(kind), &mut copy, &mut Vec::new()).is_ok() {
@@ -457,6 +491,7 @@ impl Decoder {
                 self.object(&schema, value);
                 return;
             }
+            (Type::Struct(reference), other) if reference.schema().takes_instead(other) => return,
             (_, other) => json_type(other),
         };
         self.mismatch(expected, kind);

@@ -4,28 +4,39 @@ use serde_json::Value;
 
 use crate::kind::{GroupResource, Kind, Subresource, Verb};
 
+pub(crate) mod admission;
 pub mod age;
+pub mod autoscaler;
+mod batch;
 pub mod config_map;
 mod container_validate;
 pub mod csr;
 pub mod endpoint_slice;
 pub mod endpoints;
 pub mod event;
-mod json;
+mod extensions;
+pub(crate) mod json;
+mod kept;
 pub mod lease;
 pub mod namespace;
+pub(crate) mod networking;
 pub mod node;
 mod node_validate;
 pub mod pod;
+pub mod pod_policies;
 mod pod_spec;
 mod pod_validate;
+pub(crate) mod pod_warnings;
 pub mod rbac;
 pub mod resource_quota;
+mod row;
 mod scheduling_validate;
 pub mod secret;
 pub mod service;
 pub mod service_account;
 mod service_validate;
+mod sets;
+pub(crate) mod storage;
 mod volume_validate;
 pub mod workload;
 
@@ -33,6 +44,23 @@ pub use age::name_and_age;
 
 /// Every built-in row. Routes, discovery, tables, storage keys and the CLI read it.
 pub fn builtins() -> Vec<Kind> {
+    let families = [
+        checked_by_functions,
+        admission::rows,
+        autoscaler::rows,
+        batch::rows,
+        extensions::rows,
+        kept::rows,
+        networking::rows,
+        pod_policies::rows,
+        sets::rows,
+        storage::rows,
+    ];
+    families.iter().flat_map(|rows| rows()).collect()
+}
+
+/// The rows whose rules do without the constraints of the facts.
+fn checked_by_functions() -> Vec<Kind> {
     vec![
         Kind { short_names: &["cm"], rules: config_map::RULES, ..Kind::namespaced("", "v1", "ConfigMap", "configmaps", "configmap") },
         Kind { short_names: &["ep"], rules: endpoints::RULES, ..Kind::namespaced("", "v1", "Endpoints", "endpoints", "endpoints") },
@@ -227,9 +255,9 @@ mod tests {
     fn defaulting_twice_is_defaulting_once_and_defaults_are_valid() {
         for row in builtins() {
             let mut once = minimal(&row);
-            (row.rules.default)(&mut once);
+            row.fill(&mut once);
             let mut twice = once.clone();
-            (row.rules.default)(&mut twice);
+            row.fill(&mut twice);
             assert_eq!(once, twice, "{}", row.kind);
             let mut problems = Problems::default();
             (row.rules.validate)(&once, &mut problems);
@@ -243,7 +271,7 @@ mod tests {
     fn every_column_has_its_cell() {
         for row in builtins() {
             let mut object = minimal(&row);
-            (row.rules.default)(&mut object);
+            row.fill(&mut object);
             for object in [object, json!({})] {
                 assert_eq!((row.rules.cells)(&object, Timestamp::UNIX_EPOCH).len(), row.rules.columns.len(), "{}", row.kind);
             }

@@ -3,12 +3,9 @@
 use serde_json::{Value, json};
 
 use super::age;
-use super::json::{inner, made, members, set, word};
+use super::json::{inner, made, set, word};
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, RequestFacts, Rules, copy_field, keep_all_but_status, keep_status};
-
-/// What labels of the Pod Security Standards begin with.
-const POD_SECURITY: &str = "pod-security.kubernetes.io/";
 
 /// Namespace's decisions.
 pub const RULES: Rules = Rules {
@@ -18,7 +15,6 @@ pub const RULES: Rules = Rules {
     prepare_status: keep_all_but_status,
     validate,
     validate_status,
-    warnings,
     columns: &[NAME_COLUMN, Column::new("Status", "string", "The status of the namespace"), AGE_COLUMN],
     cells: |object, now| {
         vec![super::text(object, &["metadata", "name"]).into(), word(&object["status"], "phase").into(), age::age(object, now).into()]
@@ -37,16 +33,6 @@ fn default(namespace: &mut Value) {
     if let Some(status) = inner(namespace, "status") {
         super::json::fill(status, "phase", "Active");
     }
-}
-
-/// A user who sets such a label relies on it.
-fn warnings(namespace: &Value) -> Vec<String> {
-    let labels = members(&namespace["metadata"], "labels").map(|(key, _)| key.as_str());
-    let found: Vec<&str> = labels.filter(|key| key.starts_with(POD_SECURITY)).collect();
-    if found.is_empty() {
-        return Vec::new();
-    }
-    vec![format!("{}: this cluster does not enforce Pod Security Standards yet, no pod is refused, warned of or audited", found.join(", "))]
 }
 
 fn prepare_create(namespace: &mut Value, _: &RequestFacts) {
@@ -91,21 +77,5 @@ fn validate_status(new: &Value, _: &Value, problems: &mut Problems) {
         }
     } else if phase != "Active" {
         problems.invalid(&path, phase, "may only be 'Active' if `deletionTimestamp` is empty");
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_label_that_nobody_enforces_is_warned_of() {
-        let labelled = |labels: Value| warnings(&json!({"metadata": {"name": "a", "labels": labels}}));
-        assert_eq!(labelled(json!({"kubernetes.io/metadata.name": "a", "pod-security": "x"})), Vec::<String>::new());
-        assert_eq!(warnings(&json!({"metadata": {"name": "a"}})), Vec::<String>::new());
-        for label in ["enforce", "warn", "audit", "enforce-version"] {
-            let found = labelled(json!({(format!("pod-security.kubernetes.io/{label}")): "restricted"}));
-            assert!(found.len() == 1 && found[0].contains(label) && found[0].contains("does not enforce"), "{found:?}");
-        }
     }
 }

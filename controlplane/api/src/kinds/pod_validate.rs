@@ -32,12 +32,10 @@ pub(super) fn validate_create(pod: &Value, problems: &mut Problems) {
 /// What a client should know although it is allowed.
 pub(super) fn warnings(pod: &Value) -> Vec<String> {
     let complaints = names::dns_label(super::text(pod, &["metadata", "name"]));
-    if complaints.is_empty() {
-        return Vec::new();
-    }
     const WHY: &str =
         "metadata.name: this is used in the Pod's hostname, which can result in surprising behavior; a DNS label is recommended";
-    vec![format!("{WHY}: [{}]", complaints.join(" "))]
+    let of_name = (!complaints.is_empty()).then(|| format!("{WHY}: [{}]", complaints.join(" ")));
+    of_name.into_iter().chain(super::pod_warnings::of_pod(pod, &Path::root())).collect()
 }
 
 /// Problems of a pod's spec, or of a template's (`is_pod` is false).

@@ -1,12 +1,17 @@
 //! Roles and their bindings (`Spec:` Kubernetes "Using RBAC Authorization").
 
 use jiff::Timestamp;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
 use serde_json::{Value, json};
 
 use super::age;
 use super::json::{count, fill, has, items, items_mut, word};
+use crate::object::Object;
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, Rules, as_given, as_given_update};
+use crate::selector::LabelSelector;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 
@@ -58,6 +63,20 @@ pub const BINDING: Rules = Rules {
     cells: binding_cells,
     ..PLAIN
 };
+
+/// The rules that a ClusterRole should have by its `aggregationRule`, unless it has them.
+pub fn aggregated_rules(role: &Object, all: &[Arc<Object>]) -> Option<Vec<Value>> {
+    let (own, mut rules, mut seen) = (role.value(), Vec::new(), BTreeSet::new());
+    for selector in
+        own["aggregationRule"]["clusterRoleSelectors"].as_array()?.iter().filter_map(|selector| LabelSelector::from_json(selector).ok())
+    {
+        for other in all.iter().filter(|other| other.name != role.name && selector.matches(&other.labels)) {
+            rules.extend(items(&other.value(), "rules").filter(|rule| seen.insert(rule.to_string())).cloned());
+        }
+    }
+    // their order does not count: roles that select each other would never agree on one
+    (items(&own, "rules").map(Value::to_string).collect::<BTreeSet<_>>() != seen).then_some(rules)
+}
 
 fn created_cells(role: &Value, _: Timestamp) -> Vec<Value> {
     vec![super::text(role, &["metadata", "name"]).into(), super::text(role, &["metadata", "creationTimestamp"]).into()]

@@ -32,6 +32,7 @@ pub const REPLICA_SET: Rules = Rules {
     validate: validate_replica_set,
     validate_update: selector_is_immutable,
     validate_status: replica_status,
+    warnings: super::pod_warnings::of_template,
     columns: REPLICA_COLUMNS,
     cells: replica_cells,
     has_generation: true,
@@ -108,7 +109,7 @@ pub const POD_TEMPLATE: Rules = Rules {
     ..Rules::PLAIN
 };
 
-fn default_template(spec: &mut Value) {
+pub(super) fn default_template(spec: &mut Value) {
     if let Some(template) = inner(spec, "template") {
         pod_spec::default_template(template);
     }
@@ -180,7 +181,7 @@ fn selector(spec: &Value, path: &Path, problems: &mut Problems) {
 }
 
 const EMPTY_SELECTOR: &str = "empty selector is invalid for deployment";
-const OTHER_LABELS: &str = "`selector` does not match template `labels`";
+pub(super) const OTHER_LABELS: &str = "`selector` does not match template `labels`";
 
 fn is_empty(value: &Value) -> bool {
     match value {
@@ -192,7 +193,7 @@ fn is_empty(value: &Value) -> bool {
 }
 
 /// The template: its labels fit the selector, its pods run for ever.
-fn template(spec: &Value, path: &Path, problems: &mut Problems) {
+pub(super) fn template(spec: &Value, path: &Path, problems: &mut Problems) {
     let (template, at) = (&spec["template"], path.child("template"));
     let labels = &template["metadata"]["labels"];
     match LabelSelector::from_json(&spec["selector"]) {
@@ -210,7 +211,7 @@ fn template(spec: &Value, path: &Path, problems: &mut Problems) {
     template_for_ever(template, &at, problems);
 }
 
-fn template_alone(template: &Value, path: &Path, problems: &mut Problems) {
+pub(super) fn template_alone(template: &Value, path: &Path, problems: &mut Problems) {
     scheduling_validate::labels(&template["metadata"], "labels", &path.child("labels"), problems);
     for (key, _) in super::json::members(&template["metadata"], "annotations") {
         problems.all_invalid(&path.child("annotations"), key.as_str(), crate::names::qualified_name(&key.to_lowercase()));

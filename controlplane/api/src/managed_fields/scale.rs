@@ -3,44 +3,53 @@
 use serde_json::Value;
 
 use super::{Managers, Owned};
-use crate::merge::field_set::{Element, FieldSet};
+use crate::merge::field_set::FieldSet;
 
 /// The version of every scale.
 pub const API_VERSION: &str = "autoscaling/v1";
 
-fn replicas() -> FieldSet {
-    FieldSet::of_fields(&[&["spec", "replicas"]])
-}
+/// Where a scale has them, and every built-in kind.
+const REPLICAS: &[&str] = &["spec", "replicas"];
 
-fn owns_replicas(owned: &Owned) -> bool {
-    owned.fields.contains(&["spec", "replicas"].map(|name| Element::Field(name.to_owned())))
+fn owns(owned: &Owned, path: &[&str]) -> bool {
+    owned.fields.meets(&FieldSet::of_fields(&[path]))
 }
 
 /// The scale's `managedFields`: those of the parent's managers that own its replicas.
 pub fn of_parent(parent: Option<&Value>, api_version: &str) -> Option<Value> {
+    of_parent_at(parent, api_version, REPLICAS)
+}
+
+/// [`of_parent`] for a parent that has its replicas at `path`.
+pub fn of_parent_at(parent: Option<&Value>, api_version: &str, path: &[&str]) -> Option<Value> {
     let mut managers = Managers::parse(parent).ok()?;
     managers.forget_other_groups(api_version);
-    managers.0.retain(|_, owned| owns_replicas(owned));
+    managers.0.retain(|_, owned| owns(owned, path));
     for owned in managers.0.values_mut() {
         owned.api_version = API_VERSION.to_owned();
-        owned.fields = replicas();
+        owned.fields = FieldSet::of_fields(&[REPLICAS]);
     }
     managers.to_value()
 }
 
 /// The parent's `managedFields` after a write through its scale.
 pub fn to_parent(parent: Option<&Value>, scale: Option<&Value>, api_version: &str) -> Option<Value> {
+    to_parent_at(parent, scale, api_version, REPLICAS)
+}
+
+/// [`to_parent`] for a parent that has its replicas at `path`.
+pub fn to_parent_at(parent: Option<&Value>, scale: Option<&Value>, api_version: &str, path: &[&str]) -> Option<Value> {
     let mut managers = Managers::parse(parent).unwrap_or_default();
     let mut scalers = Managers::parse(scale).unwrap_or_default();
     managers.forget_other_groups(api_version);
-    scalers.0.retain(|_, owned| owns_replicas(owned));
+    scalers.0.retain(|_, owned| owns(owned, REPLICAS));
     managers.0.retain(|id, owned| {
         let mut seen = id.clone();
         if !seen.api_version.is_empty() {
             seen.api_version = API_VERSION.to_owned();
         }
-        if owns_replicas(owned) && scalers.0.remove(&seen).is_none() {
-            owned.fields.subtract(&replicas());
+        if owns(owned, path) && scalers.0.remove(&seen).is_none() {
+            owned.fields.subtract(&FieldSet::of_fields(&[path]));
         }
         !owned.fields.is_empty()
     });
@@ -49,7 +58,7 @@ pub fn to_parent(parent: Option<&Value>, scale: Option<&Value>, api_version: &st
             id.api_version = api_version.to_owned();
         }
         let new = Owned { api_version: api_version.to_owned(), time: None, fields: FieldSet::default() };
-        managers.0.entry(id).or_insert(new).fields.unite(&replicas());
+        managers.0.entry(id).or_insert(new).fields.unite(&FieldSet::of_fields(&[path]));
     }
     managers.to_value()
 }

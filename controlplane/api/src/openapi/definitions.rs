@@ -12,12 +12,16 @@ use crate::schema::{self, Field, ListType, Schema, Type};
 pub(super) fn reachable(rows: &[&Kind], wanted: BTreeSet<String>, form: Form) -> Map<String, Value> {
     let texts = descriptions::all();
     let mut open: Vec<String> = wanted.into_iter().collect();
+    let mut done = Map::new();
     for row in rows {
+        if let Some(custom) = &row.custom {
+            done.extend(super::custom::definitions(row, custom, form, &texts["io.k8s.api.core.v1.Pod"]));
+            continue;
+        }
         let name = schema::table_name(row);
         open.push(format!("{name}List"));
         open.push(name);
     }
-    let mut done = Map::new();
     for (name, mut definition) in scalars(form) {
         if let Some(text) = texts.get(name).and_then(|found| found.get("description")) {
             definition["description"] = text.clone();
@@ -30,6 +34,7 @@ pub(super) fn reachable(rows: &[&Kind], wanted: BTreeSet<String>, form: Form) ->
             continue;
         }
         let mut definition = match schema::named(&name) {
+            Some(_) if name.contains("JSONSchemaPropsOr") => json!({}),
             Some(schema) => of_struct(&schema, form, texts.get(&public), &mut open),
             // what the table does not hold is an object of any shape
             None => json!({"type": "object"}),
@@ -46,7 +51,7 @@ pub(super) fn reachable(rows: &[&Kind], wanted: BTreeSet<String>, form: Form) ->
 }
 
 fn group_version_kinds(name: &str, rows: &[&Kind]) -> Option<Value> {
-    let row = rows.iter().find(|row| schema::table_name(row) == name.strip_suffix("List").unwrap_or(name))?;
+    let row = rows.iter().find(|row| row.custom.is_none() && schema::table_name(row) == name.strip_suffix("List").unwrap_or(name))?;
     let kind = if name == schema::table_name(row) { row.kind.to_string() } else { format!("{}List", row.kind) };
     Some(json!([{"group": row.group, "version": row.version, "kind": kind}]))
 }
@@ -72,6 +77,7 @@ fn scalars(form: Form) -> Vec<(&'static str, Value)> {
         ("io.k8s.apimachinery.pkg.apis.meta.v1.MicroTime", json!({"type": "string", "format": "date-time"})),
         ("io.k8s.apimachinery.pkg.apis.meta.v1.Duration", json!({"type": "string"})),
         ("io.k8s.apimachinery.pkg.apis.meta.v1.FieldsV1", json!({"type": "object"})),
+        ("io.k8s.apiextensions-apiserver.pkg.apis.apiextensions.v1.JSON", json!({})),
         ("io.k8s.apimachinery.pkg.runtime.RawExtension", json!({"type": "object"})),
         (
             "io.k8s.apimachinery.pkg.apis.meta.v1.Patch",

@@ -1,6 +1,10 @@
 //! What types and fields are for, in the words that `k8s-openapi` carries.
 
-use k8s_openapi::api::{apps, authentication, authorization, certificates, coordination, core, discovery, events, policy, rbac};
+use k8s_openapi::api::{
+    admissionregistration, apps, authentication, authorization, autoscaling, batch, certificates, coordination, core, discovery, events,
+    networking, node, policy, rbac, scheduling, storage,
+};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1 as meta;
 use schemars::SchemaGenerator;
 use serde_json::{Map, Value};
@@ -43,6 +47,28 @@ pub(super) fn all() -> Map<String, Value> {
         rbac::v1::ClusterRoleBinding,
         rbac::v1::Role,
         rbac::v1::RoleBinding,
+        core::v1::LimitRange,
+        core::v1::PersistentVolume,
+        core::v1::PersistentVolumeClaim,
+        admissionregistration::v1::MutatingWebhookConfiguration,
+        admissionregistration::v1::ValidatingAdmissionPolicy,
+        admissionregistration::v1::ValidatingAdmissionPolicyBinding,
+        admissionregistration::v1::ValidatingWebhookConfiguration,
+        apiextensions::v1::CustomResourceDefinition,
+        apps::v1::ControllerRevision,
+        apps::v1::DaemonSet,
+        apps::v1::StatefulSet,
+        autoscaling::v2::HorizontalPodAutoscaler,
+        batch::v1::CronJob,
+        batch::v1::Job,
+        networking::v1::Ingress,
+        networking::v1::IngressClass,
+        networking::v1::NetworkPolicy,
+        node::v1::RuntimeClass,
+        policy::v1::PodDisruptionBudget,
+        scheduling::v1::PriorityClass,
+        storage::v1::CSIDriver,
+        storage::v1::StorageClass,
         meta::DeleteOptions,
         meta::Status,
         meta::ListMeta,

@@ -3,6 +3,7 @@
 //! Structure, list types and defaults come from the table of facts, descriptions from `k8s-openapi`. A document is made when a client asks for
 //! it; the caller keeps its bytes, and nothing else stays in memory.
 
+mod custom;
 mod definitions;
 mod descriptions;
 pub mod gnostic;
@@ -33,7 +34,7 @@ impl Form {
 }
 
 /// What every group version refers to, beside its own kinds.
-const COMMON: &[&str] = &["meta.v1.DeleteOptions", "meta.v1.Status", "meta.v1.Patch", "meta.v1.APIResourceList"];
+const COMMON: &[&str] = &["meta.v1.DeleteOptions", "meta.v1.ObjectMeta", "meta.v1.Status", "meta.v1.Patch", "meta.v1.APIResourceList"];
 
 fn info() -> Value {
     json!({"title": "Kubernetes", "version": crate::VERSION})
@@ -41,7 +42,7 @@ fn info() -> Value {
 
 /// The Swagger 2.0 document of everything (`/openapi/v2`).
 pub fn v2(registry: &Registry) -> Value {
-    let rows = registry.all();
+    let rows = registry.served();
     let rows: Vec<&Kind> = rows.iter().map(AsRef::as_ref).collect();
     let (paths, schemas) = contents(&rows, Form::Two);
     json!({"swagger": "2.0", "info": info(), "paths": paths, "definitions": schemas})
@@ -49,7 +50,7 @@ pub fn v2(registry: &Registry) -> Value {
 
 /// The OpenAPI 3.0 document of one group version (`/openapi/v3/api/v1`, `/openapi/v3/apis/GROUP/VERSION`); `None` if no row is in it.
 pub fn v3(registry: &Registry, group: &str, version: &str) -> Option<Value> {
-    let rows = registry.all();
+    let rows = registry.served();
     let rows: Vec<&Kind> = rows.iter().map(AsRef::as_ref).filter(|row| row.group == group && row.version == version).collect();
     if rows.is_empty() {
         return None;
@@ -60,7 +61,8 @@ pub fn v3(registry: &Registry, group: &str, version: &str) -> Option<Value> {
 
 /// The paths under `/openapi/v3` with their group and version: `("api/v1", "", "v1")`, `("apis/apps/v1", "apps", "v1")`.
 pub fn v3_paths(registry: &Registry) -> Vec<(String, String, String)> {
-    let versions: BTreeSet<(String, String)> = registry.all().iter().map(|row| (row.group.to_string(), row.version.to_string())).collect();
+    let versions: BTreeSet<(String, String)> =
+        registry.served().iter().map(|row| (row.group.to_string(), row.version.to_string())).collect();
     versions
         .into_iter()
         .map(|(group, version)| {
@@ -118,7 +120,7 @@ mod tests {
     fn every_kind_and_its_fields_are_explained() {
         let registry = Registry::with_builtins();
         let document = v2(&registry);
-        for kind in registry.all() {
+        for kind in registry.served() {
             let stands_for = json!({"group": kind.group, "version": kind.version, "kind": kind.kind});
             let definitions = document["definitions"].as_object().expect("there are definitions");
             let found = definitions.values().find(|definition| {

@@ -49,8 +49,7 @@ pub(super) fn of_row(kind: &Kind, form: Form, all: &mut Map<String, Value>, want
     } else {
         format!("{base}/{}", kind.plural)
     };
-    let own = schema::openapi_name(&schema::table_name(kind));
-    let list = format!("{own}List");
+    let [own, list] = super::custom::names(kind);
     let mut operations = Map::new();
     if kind.allows(Verb::List) {
         operations.insert("get".to_owned(), row.operation("list", LIST, None, &list));
@@ -120,6 +119,8 @@ impl Row<'_> {
                 parameter
             })
             .collect();
+        // kubectl chooses its sort of patch by this
+        let patch_media = &PATCH_MEDIA[..PATCH_MEDIA.len() - usize::from(kind.custom.is_some())];
         let media = ["application/json", "application/yaml"];
         let mut operation = json!({
             "description": format!("{action} {}", kind.kind),
@@ -132,13 +133,13 @@ impl Row<'_> {
                 if let Some(body) = body {
                     query.push(json!({"name": "body", "in": "body", "required": true, "schema": self.form.reference(body)}));
                 }
-                operation["consumes"] = if body == Some(PATCH) { json!(PATCH_MEDIA) } else { json!(["*/*"]) };
+                operation["consumes"] = if body == Some(PATCH) { json!(patch_media) } else { json!(["*/*"]) };
                 operation["produces"] = json!(media);
                 operation["responses"] = json!({"200": {"description": "OK", "schema": self.form.reference(answer)}});
             }
             Form::Three => {
                 if let Some(body) = body {
-                    let types: &[&str] = if body == PATCH { PATCH_MEDIA } else { &["*/*"] };
+                    let types: &[&str] = if body == PATCH { patch_media } else { &["*/*"] };
                     let content: Map<String, Value> =
                         types.iter().map(|media| ((*media).to_owned(), json!({"schema": self.form.reference(body)}))).collect();
                     operation["requestBody"] = json!({"content": content});

@@ -139,23 +139,8 @@ pub async fn aggregate(local: &Local) -> Result<bool, ApiError> {
     let roles = snapshot.list(&rbac::CLUSTER_ROLES, None);
     let mut changed = false;
     for role in &roles {
-        let value = role.value();
-        let Some(selectors) = value["aggregationRule"]["clusterRoleSelectors"].as_array() else { continue };
-        let mut rules: Vec<Value> = Vec::new();
-        for selector in selectors {
-            let Ok(selector) = trierarch_api::LabelSelector::from_json(selector) else { continue };
-            for other in roles.iter().filter(|other| other.name != role.name && selector.matches(&other.labels)) {
-                for rule in other.value()["rules"].as_array().into_iter().flatten() {
-                    if !rules.contains(rule) {
-                        rules.push(rule.clone());
-                    }
-                }
-            }
-        }
-        if value["rules"].as_array().map_or(&[][..], Vec::as_slice) == rules.as_slice() {
-            continue;
-        }
-        let mut new = (*value).clone();
+        let Some(rules) = trierarch_api::kinds::rbac::aggregated_rules(role, &roles) else { continue };
+        let mut new = (*role.value()).clone();
         new["rules"] = json!(rules);
         match local.update(&role.key(), new, None).await {
             Ok(_) => changed = true,

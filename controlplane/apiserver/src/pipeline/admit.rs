@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use bytes::Bytes;
 use serde_json::{Value, json};
+use trierarch_api::admission::{classes, limit_range, pod_security};
 use trierarch_api::status::Cause;
 use trierarch_api::{ApiError, GroupResource, Kind, Object, ObjectKey, SigningRequest, Snapshot, Subresource};
 
@@ -64,7 +65,7 @@ pub async fn mutate_create(
 ) -> Result<(), ApiError> {
     if is(kind, "", "pods") {
         pod_admission::service_account(server, snapshot, ctx, object).await?;
-        pod_admission::priority(object)?;
+        limit_range::fill(snapshot, object);
         pod_admission::tolerations(object, server.settings.toleration_seconds);
     } else if is(kind, "", "nodes") {
         taint_not_ready(object);
@@ -74,7 +75,7 @@ pub async fn mutate_create(
     } else if is(kind, "certificates.k8s.io", "certificatesigningrequests") {
         csr_user(ctx, object);
     }
-    Ok(())
+    classes::apply(snapshot, kind, object)
 }
 
 /// `TaintNodesByCondition`: a new node takes no pods before it is ready.
@@ -146,6 +147,8 @@ pub fn mutate_update(
 /// 403
 pub fn validate_create(server: &ApiServer, snapshot: &StoreSnapshot, ctx: &Ctx, kind: &Kind, object: &Value) -> Result<(), ApiError> {
     node_restriction::create(snapshot, ctx, kind, object)?;
+    limit_range::check(snapshot, kind, object)?;
+    pod_security::review(snapshot, kind, object, None)?.into_iter().for_each(|warning| ctx.warn(warning));
     if kind.group == "rbac.authorization.k8s.io" {
         role_escalation::check(server, snapshot, ctx, kind, object)?;
     }
@@ -186,22 +189,22 @@ pub fn validate_update(
     old: &Value,
 ) -> Result<(), ApiError> {
     node_restriction::update(ctx, kind, sub, new, old)?;
+    if sub == Some(Subresource::Resize) || new["spec"]["resources"] != old["spec"]["resources"] {
+        limit_range::check(snapshot, kind, new)?;
+    }
+    if sub != Some(Subresource::Status) && ctx.subresource != "scale" {
+        pod_security::review(snapshot, kind, new, Some(old))?.into_iter().for_each(|warning| ctx.warn(warning));
+    }
     if is(kind, "", "pods") {
         pod_admission::mirror_update(kind, new, old)?;
     }
     if kind.group == "rbac.authorization.k8s.io" && sub.is_none() && grants(new) != grants(old) {
         role_escalation::check(server, snapshot, ctx, kind, new)?;
     }
-    if kind.group == "certificates.k8s.io"
-        && sub == Some(Subresource::Approval)
-        && new["status"]["conditions"] != old["status"]["conditions"]
-    {
+    if kind.is(&REQUESTS) && sub == Some(Subresource::Approval) && new["status"]["conditions"] != old["status"]["conditions"] {
         signer_allowed(server, ctx, new, "approve")?;
     }
-    if kind.group == "certificates.k8s.io"
-        && sub == Some(Subresource::Status)
-        && new["status"]["certificate"] != old["status"]["certificate"]
-    {
+    if kind.is(&REQUESTS) && sub == Some(Subresource::Status) && new["status"]["certificate"] != old["status"]["certificate"] {
         signer_allowed(server, ctx, new, "sign")?;
     }
     Ok(())
@@ -243,6 +246,9 @@ fn signer_allowed(server: &ApiServer, ctx: &Ctx, request: &Value, verb: &str) ->
 pub fn validate_delete(ctx: &Ctx, kind: &Kind, object: &Object) -> Result<(), ApiError> {
     if is(kind, "", "namespaces") && IMMORTAL.contains(&object.name.as_str()) {
         return Err(ApiError::forbidden(&kind.group_resource(), &object.name, "this namespace may not be deleted"));
+    }
+    if kind.is(&classes::PRIORITIES) && object.name.starts_with("system-") {
+        return Err(ApiError::forbidden(&kind.group_resource(), &object.name, "this is a system priority class and cannot be deleted"));
     }
     node_restriction::delete(ctx, kind, object)
 }

@@ -3,21 +3,23 @@
 use std::sync::Arc;
 
 use serde_json::Value;
+use trierarch_api::custom::DEFINITIONS;
 use trierarch_api::{ApiError, Kind, Object, Subresource};
 use trierarch_raft::Guard;
 
 use crate::apiserver::ApiServer;
 use crate::pipeline::commit::{self, Companions, Expect, Outcome};
+use crate::pipeline::review::{Review, Subject};
 use crate::pipeline::{Ctx, admit, convert, metadata, quota, validate};
 use crate::view::StoreSnapshot;
-use crate::{service_ip, subresource};
+use crate::{definitions, service_ip, subresource, versions};
 
 /// A write that is decided on one snapshot.
 pub(crate) struct Attempt<'a> {
     pub(crate) server: &'a ApiServer,
     pub(crate) ctx: &'a Ctx,
     pub(crate) snapshot: &'a StoreSnapshot,
-    /// The row under which the object is stored.
+    /// The row in which the steps see the object: the one that stores it, but for a custom object the one that was asked.
     pub(crate) kind: &'a Arc<Kind>,
     /// The row through which the client sees it.
     pub(crate) seen_as: &'a Arc<Kind>,
@@ -25,19 +27,29 @@ pub(crate) struct Attempt<'a> {
     pub(crate) applied: bool,
 }
 
-impl Attempt<'_> {
+impl<'a> Attempt<'a> {
     /// Stores an object under a name that is free.
     pub(crate) async fn create(self, mut object: Value, uid: &str) -> Result<Outcome, ApiError> {
         let Self { server, ctx, snapshot, kind, seen_as, applied } = self;
         metadata::create(kind, &mut object, uid, ctx.now);
-        (kind.rules.default)(&mut object);
+        kind.fill(&mut object);
         if !applied {
             metadata::record_manager(ctx, seen_as, kind, None, &mut object, None);
         }
         Box::pin(admit::mutate_create(server, snapshot, ctx, kind, &mut object)).await?;
-        (kind.rules.default)(&mut object);
+        let (review, namespace) = (self.review("CREATE", None, &object), metadata::text(&object, "namespace").to_owned());
+        if let Some(review) = &review
+            && review.mutate(&mut object, &Value::Null).await?
+        {
+            metadata::settle_namespace(kind, &mut object, &namespace)?;
+            metadata::create(kind, &mut object, uid, ctx.now);
+            // a container that was added gets what the others have got
+            Box::pin(admit::mutate_create(server, snapshot, ctx, kind, &mut object)).await?;
+        }
+        kind.fill(&mut object);
         (kind.rules.prepare_create)(&mut object, &ctx.facts());
         let mut companions = service_ip::on_create(snapshot, &server.settings, kind, &mut object)?;
+        self.define(&mut object, &Value::Null, &mut companions)?;
         convert::finish(kind, &mut object);
 
         validate::object(kind, seen_as, &object, None, None)?;
@@ -45,6 +57,13 @@ impl Attempt<'_> {
             ctx.warn(warning);
         }
         admit::validate_create(server, snapshot, ctx, kind, &object)?;
+        if let Some(review) = &review {
+            review.validate(&object, &Value::Null).await?;
+        }
+        if kind.rules.is_inert {
+            ctx.warn(format!("{} is stored, but this cluster does not act on it yet", kind.kind));
+        }
+        let kind = &self.to_storage(&mut object).await?;
         quota::on_create(snapshot, ctx, kind, &object, &mut companions)?;
 
         if let Some(key) = admit::namespace_key(kind, &object) {
@@ -53,31 +72,50 @@ impl Attempt<'_> {
         commit::put_within_limit(server, ctx, kind, &mut object, Expect::Absent, companions, applied).await
     }
 
-    /// Stores the new state of an object that is still as `old` shows it.
-    pub(crate) async fn replace(self, old: &Arc<Object>, mut new: Value, sub: Option<Subresource>) -> Result<Outcome, ApiError> {
+    /// Stores the new state of an object that is still as `old` shows it. `old_value` is that in the version of `kind`.
+    pub(crate) async fn replace(
+        self,
+        old: &Arc<Object>,
+        old_value: Arc<Value>,
+        mut new: Value,
+        sub: Option<Subresource>,
+    ) -> Result<Outcome, ApiError> {
         let Self { server, ctx, snapshot, kind, seen_as, applied } = self;
-        let old_value = old.value();
-        (kind.rules.default)(&mut new);
+        kind.fill(&mut new);
         if !applied {
             metadata::record_manager(ctx, seen_as, kind, Some(&old_value), &mut new, sub);
         }
         metadata::update(&mut new, &old_value);
+        let review = self.review("UPDATE", sub, &old_value);
+        if let Some(review) = &review
+            && review.mutate(&mut new, &old_value).await?
+        {
+            metadata::settle_namespace(kind, &mut new, &old.namespace)?;
+            metadata::of(&mut new).insert("name".to_owned(), old.name.as_str().into());
+            metadata::update(&mut new, &old_value);
+        }
         subresource::prepare(kind, sub, &mut new, &old_value, &ctx.facts())?;
         admit::mutate_update(snapshot, ctx, kind, sub, &mut new, &old_value)?;
         let mut companions = match sub {
             None => service_ip::on_update(snapshot, &server.settings, kind, &mut new, &old_value)?,
             Some(_) => Companions::default(),
         };
+        self.define(&mut new, &old_value, &mut companions)?;
         convert::finish(kind, &mut new);
 
         validate::object(kind, seen_as, &new, Some(&old_value), sub)?;
-        for warning in (kind.rules.warnings)(&new) {
+        for warning in if sub.is_none() && new["spec"] != old_value["spec"] { (kind.rules.warnings)(&new) } else { Vec::new() } {
             ctx.warn(warning);
         }
         admit::validate_update(server, snapshot, ctx, kind, sub, &new, &old_value)?;
+        if let Some(review) = &review {
+            review.validate(&new, &old_value).await?;
+        }
+        let kind = &self.to_storage(&mut new).await?;
         quota::on_update(snapshot, ctx, kind, sub, &new, &old_value, &mut companions)?;
 
-        if same_but_times(&new, &old_value) {
+        // compared as stored: an update without a change is how an object gets into a new version
+        if same_but_times(&new, &old.value()) {
             return Ok(Outcome::Done(Arc::clone(old)));
         }
         if metadata::nothing_holds(kind, &new) {
@@ -87,6 +125,35 @@ impl Attempt<'_> {
             return commit::remove(server, ctx, old, &new, released).await;
         }
         commit::put_within_limit(server, ctx, kind, &mut new, Expect::At(old.resource_version), companions, applied).await
+    }
+
+    fn review(&self, operation: &'static str, sub: Option<Subresource>, object: &Value) -> Option<Review<'a>> {
+        let [namespace, name] = ["namespace", "name"].map(|field| metadata::text(object, field));
+        let subresource = sub.map_or(self.ctx.subresource.as_str(), |sub| sub.as_str());
+        let subject = Subject { operation, seen_as: self.seen_as, held: self.kind, subresource, namespace, name };
+        // a binding is reviewed as what it is, not as a change of its pod
+        Review::of(self.server, self.ctx, self.snapshot, &subject).filter(|_| sub != Some(Subresource::Binding))
+    }
+
+    /// What a definition needs, or an object of one.
+    fn define(&self, new: &mut Value, old: &Value, companions: &mut Companions) -> Result<(), ApiError> {
+        companions.guards.extend(definitions::guard(self.kind, metadata::text(new, "name"), old.is_null())?);
+        if self.kind.is(&DEFINITIONS)
+            && let Some((guard, op)) = definitions::name(self.snapshot, &self.server.registry, new, old, self.ctx.now)
+        {
+            companions.guards.push(guard);
+            companions.ops.push(op);
+        }
+        Ok(())
+    }
+
+    /// Brings the object into the version that is stored, and returns its row.
+    async fn to_storage(&self, object: &mut Value) -> Result<Arc<Kind>, ApiError> {
+        let Some(resource) = &self.kind.stored_as else { return Ok(Arc::clone(self.kind)) };
+        let stored = self.server.registry.by_storage(resource).ok_or_else(ApiError::no_such_path)?;
+        versions::values(self.server, &stored, std::slice::from_mut(object)).await?;
+        stored.fill(object);
+        Ok(stored)
     }
 }
 

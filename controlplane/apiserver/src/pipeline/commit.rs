@@ -200,6 +200,7 @@ async fn transact(
     guards.extend(ctx.fence.map(Guard::Term));
     let mut ops = vec![op];
     ops.extend(companions.ops);
+    ops.extend(crate::definitions::mark(key));
     let txn = Txn {
         id: TxnId::random(),
         guards,

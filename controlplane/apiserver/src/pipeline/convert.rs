@@ -1,12 +1,12 @@
 //! Between the row through which a client sees an object and the form in which it is stored.
 
 use serde_json::Value;
-use trierarch_api::kinds::event;
+use trierarch_api::kinds::{autoscaler, event};
 use trierarch_api::{Kind, decode};
 
-/// Whether a stored object must be rewritten to be read through a row (the second Event group).
+/// Whether a stored object must be rewritten to be read through a row by [`convert`]. Custom objects are converted before they get here.
 pub fn converts(requested: &Kind, stored: &Kind) -> bool {
-    requested.group != stored.group || requested.version != stored.version
+    requested.custom.is_none() && stored.custom.is_none() && (requested.group != stored.group || requested.version != stored.version)
 }
 
 /// Rewrites an object of one row into another that shares its storage.
@@ -14,7 +14,9 @@ pub fn convert(from: &Kind, to: &Kind, value: &mut Value) {
     if !converts(from, to) {
         return;
     }
-    // the two Event groups are all that share a storage so far
+    if to.group == "autoscaling" {
+        return autoscaler::convert(&to.version, value);
+    }
     event::convert(to, value);
     if let Some(map) = value.as_object_mut() {
         map.insert("kind".to_owned(), to.kind.as_ref().into());

@@ -74,8 +74,14 @@ pub fn answer(code: u16, stored: &Object, requested: &Arc<Kind>, chosen: Chosen,
 }
 
 /// Adds `Warning:` headers.
-pub fn with_warnings(mut answer: Answer, ctx: &Ctx) -> Answer {
-    for text in ctx.warnings() {
+pub fn with_warnings(answer: Answer, ctx: &Ctx) -> Answer {
+    warned(answer, ctx.warnings())
+}
+
+/// Makes these the answer's `Warning:` headers.
+pub(crate) fn warned(mut answer: Answer, warnings: Vec<String>) -> Answer {
+    answer.headers.retain(|(name, _)| name != "warning");
+    for text in warnings {
         let quoted = text.replace('\\', "\\\\").replace('"', "\\\"");
         answer = answer.header("warning", format!("299 - \"{quoted}\""));
     }

@@ -56,9 +56,7 @@ pub fn generated(prefix: &str) -> String {
 pub fn settle_namespace(kind: &Kind, object: &mut Value, namespace: &str) -> Result<(), ApiError> {
     let stated = text(object, "namespace").to_owned();
     if !kind.namespaced_scope() {
-        if !stated.is_empty() {
-            return Err(ApiError::bad_request("the namespace of the provided object does not match the namespace sent on the request"));
-        }
+        // charts give one to all of their objects
         of(object).remove("namespace");
         return Ok(());
     }

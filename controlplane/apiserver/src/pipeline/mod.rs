@@ -13,9 +13,13 @@ pub mod node_restriction;
 pub mod pod_admission;
 pub mod quota;
 pub(crate) mod quota_lines;
+pub(crate) mod review;
 pub mod role_escalation;
+pub(crate) mod scale;
 pub mod validate;
-mod warnings;
+pub(crate) mod warnings;
+
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -54,7 +58,9 @@ pub struct Ctx {
     pub force: bool,
     /// When the request came.
     pub now: Timestamp,
-    warnings: Mutex<Warnings>,
+    /// As the request's path names it.
+    pub(crate) subresource: String,
+    pub(crate) warnings: Arc<Mutex<Warnings>>,
 }
 
 impl Ctx {
@@ -111,7 +117,8 @@ impl Ctx {
             validation,
             force: options.flag("force"),
             now: clock::now_seconds(),
-            warnings: Mutex::default(),
+            subresource: String::new(),
+            warnings: Arc::default(),
         })
     }
 

@@ -155,46 +155,13 @@ fn token_volume(name: &str) -> Value {
     })
 }
 
-/// `Priority`: the two classes that always exist, and zero for everyone else.
+/// `Priority` without a cluster: the two classes that always exist, and zero for everyone else.
 ///
 /// # Errors
 /// 403 for a class that does not exist.
 pub fn priority(pod: &mut Value) -> Result<(), ApiError> {
-    let class = pod["spec"]["priorityClassName"].as_str().unwrap_or_default();
-    let value = match class {
-        "" => 0,
-        "system-cluster-critical" => 2_000_000_000,
-        "system-node-critical" => 2_000_001_000,
-        other => {
-            return Err(ApiError::forbidden(&PODS, metadata::text(pod, "name"), &format!("no PriorityClass with name {other} was found")));
-        }
-    };
-    let stated = pod["spec"]["priority"].as_i64();
-    if stated.is_some_and(|stated| stated != value) {
-        return Err(ApiError::forbidden(
-            &PODS,
-            metadata::text(pod, "name"),
-            &format!(
-                "the integer value of priority ({}) must not be provided in pod spec; priority admission controller computed {value} from the given PriorityClass name",
-                stated.unwrap_or(0)
-            ),
-        ));
-    }
-    pod["spec"]["priority"] = json!(value);
-    let policy = pod["spec"]["preemptionPolicy"].as_str().unwrap_or("PreemptLowerPriority");
-    if policy != "PreemptLowerPriority" {
-        return Err(ApiError::forbidden(
-            &PODS,
-            metadata::text(pod, "name"),
-            &format!(
-                "the string value of PreemptionPolicy ({policy}) must not be provided in pod spec; priority admission controller computed PreemptLowerPriority from the given PriorityClass name"
-            ),
-        ));
-    }
-    if pod["spec"]["preemptionPolicy"].is_null() {
-        pod["spec"]["preemptionPolicy"] = json!("PreemptLowerPriority");
-    }
-    Ok(())
+    trierarch_api::admission::classes::priority(&[], &mut pod["spec"])
+        .map_err(|why| ApiError::forbidden(&PODS, metadata::text(pod, "name"), &why))
 }
 
 /// `DefaultTolerationSeconds`: a node that is away for a moment does not lose its pods. Upstream's default is 300 seconds.

@@ -6,7 +6,7 @@ use serde_json::Value;
 use trierarch_api::rules::NameRule;
 use trierarch_api::{ApiError, Kind, Path, Problems, Subresource, names};
 
-use crate::pipeline::convert::{converted, converts};
+use crate::pipeline::convert::converted;
 use crate::pipeline::metadata;
 
 const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
@@ -14,7 +14,7 @@ const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 /// Every problem of a new state, as the rules of the row see it through which it was written.
 pub(crate) fn object(kind: &Kind, seen_as: &Kind, object: &Value, old: Option<&Value>, sub: Option<Subresource>) -> Result<(), ApiError> {
     let mut problems = Problems::default();
-    if converts(seen_as, kind) {
+    if seen_as.group != kind.group {
         let seen = |value: &Value| converted(kind, seen_as, value);
         let (new, old) = (seen(object), old.map(seen));
         (seen_as.rules.validate)(&new, &mut problems);
@@ -44,6 +44,7 @@ pub(crate) fn object(kind: &Kind, seen_as: &Kind, object: &Value, old: Option<&V
             (kind.rules.validate_create)(object, &mut problems);
         }
     }
+    kind.check(object, old, &mut problems);
     if problems.is_empty() { Ok(()) } else { Err(ApiError::invalid(kind, metadata::text(object, "name"), &problems)) }
 }
 
@@ -92,11 +93,11 @@ pub fn validate_metadata(kind: &Kind, object: &Value, old: Option<&Value>, probl
     if total > ANNOTATIONS_BYTES_MAX {
         problems.too_long(&path.child("annotations"), ANNOTATIONS_BYTES_MAX);
     }
-    validate_finalizers(object, old, &path, problems);
+    validate_finalizers(kind, object, old, &path, problems);
     validate_owners(object, &path, problems);
 }
 
-fn validate_finalizers(object: &Value, old: Option<&Value>, path: &Path, problems: &mut Problems) {
+fn validate_finalizers(kind: &Kind, object: &Value, old: Option<&Value>, path: &Path, problems: &mut Problems) {
     let list = |value: &Value| -> Vec<String> {
         value["metadata"]["finalizers"].as_array().into_iter().flatten().filter_map(|item| item.as_str().map(str::to_owned)).collect()
     };
@@ -106,7 +107,7 @@ fn validate_finalizers(object: &Value, old: Option<&Value>, path: &Path, problem
             problems.invalid(&path.child("finalizers"), finalizer.as_str(), problem);
         }
     }
-    if old.is_none() {
+    if old.is_none() && kind.custom.is_none() && kind.rules.parts.is_none() {
         for (index, finalizer) in now.iter().enumerate() {
             if !finalizer.contains('/') && !["kubernetes", "orphan", "foregroundDeletion"].contains(&finalizer.as_str()) {
                 let why = "name is neither a standard finalizer name nor is it fully qualified";

@@ -10,7 +10,7 @@ const COUNT_MAX: usize = 64;
 
 /// Texts in the order in which they came, each once.
 #[derive(Debug, Default)]
-pub(super) struct Warnings {
+pub(crate) struct Warnings {
     told: Vec<String>,
     characters: usize,
     cut: bool,
@@ -18,7 +18,7 @@ pub(super) struct Warnings {
 
 impl Warnings {
     /// Adds a text.
-    pub(super) fn add(&mut self, text: &str) {
+    pub(crate) fn add(&mut self, text: &str) {
         let full = self.told.len() >= COUNT_MAX || (self.cut && self.characters >= ALL_MAX);
         // a header cannot hold control characters, and upstream leaves out what has them
         if text.is_empty() || full || text.contains(char::is_control) || self.told.iter().any(|told| told == text) {
@@ -41,7 +41,7 @@ impl Warnings {
     }
 
     /// All of them.
-    pub(super) fn told(&self) -> Vec<String> {
+    pub(crate) fn told(&self) -> Vec<String> {
         self.told.clone()
     }
 }

@@ -105,7 +105,7 @@ fn named_port(pod: &Value, stated: &str) -> Option<u16> {
     })
 }
 
-fn service(snapshot: &StoreSnapshot, namespace: &str, name: &str, stated: &str, tls: bool) -> Result<Backend, ApiError> {
+pub(crate) fn service(snapshot: &StoreSnapshot, namespace: &str, name: &str, stated: &str, tls: bool) -> Result<Backend, ApiError> {
     let object = snapshot.get(&SERVICES, namespace, name).ok_or_else(|| ApiError::not_found(&SERVICES, name))?;
     let value = object.value();
     let listed = value["spec"]["ports"].as_array().cloned().unwrap_or_default();
@@ -221,7 +221,7 @@ pub(crate) async fn request(admitted: &Admitted<'_>) -> Result<Answer, ApiError>
 }
 
 /// Whether a header is meant for this server alone: whom it speaks to, who calls, and how long the body is.
-pub(super) fn stays_here(name: &str) -> bool {
+pub(crate) fn stays_here(name: &str) -> bool {
     matches!(name, "host" | "authorization" | "content-length") || name.starts_with("impersonate-") || name.starts_with("x-remote-")
 }
 
@@ -277,7 +277,7 @@ fn is_page(headers: &hyper::HeaderMap) -> bool {
 }
 
 /// TLS to pods: upstream does not verify it either, since pods have no names that an authority could vouch for.
-mod unverified {
+pub(crate) mod unverified {
     use std::sync::{Arc, OnceLock};
 
     use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -323,7 +323,7 @@ mod unverified {
         }
     }
 
-    pub(super) fn client_config() -> Arc<ClientConfig> {
+    pub(crate) fn client_config() -> Arc<ClientConfig> {
         static CONFIG: OnceLock<Arc<ClientConfig>> = OnceLock::new();
         Arc::clone(CONFIG.get_or_init(|| {
             let provider = Arc::new(rustls::crypto::ring::default_provider());

@@ -2,6 +2,7 @@
 
 pub mod binding;
 pub mod eviction;
+pub(crate) mod review;
 pub mod scale;
 pub mod token;
 
@@ -28,7 +29,7 @@ pub fn prepare(kind: &Kind, sub: Option<Subresource>, new: &mut Value, old: &Val
         }
         // the client sends all of the namespace but its status
         Some(Subresource::Finalize) => trierarch_api::rules::copy_field(new, old, "status"),
-        Some(Subresource::Approval) => only(new, old, &[&["status", "conditions"]]),
+        Some(Subresource::Approval) => only(new, old, &[&["status", "conditions"], &["metadata", "annotations"], &["metadata", "labels"]]),
         // the change was made by the server itself, from the old object
         Some(Subresource::Binding) => {}
         Some(_) => keep_all_but_status(new, old, facts),

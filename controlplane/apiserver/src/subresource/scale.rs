@@ -7,10 +7,11 @@ use trierarch_api::managed_fields::{self, Model, scale as managers};
 use trierarch_api::merge::apply::{self, Writer};
 use trierarch_api::merge::field_set::FieldSet;
 use trierarch_api::merge::json as json_merge;
-use trierarch_api::{ApiError, Kind, Object, Path, Problems, Snapshot as _, schema};
+use trierarch_api::{ApiError, Kind, Object, Path, Problems, schema};
 
 use crate::call::{Admitted, Answer};
 use crate::patch::{self, Type};
+use crate::pipeline::scale::{of as scale_of, row, with_replicas};
 use crate::pipeline::{Ctx, decode, metadata};
 use crate::read;
 use crate::write::{Source, Target, update};
@@ -20,11 +21,8 @@ pub(crate) async fn request(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Result
     let chosen = admitted.choose(false)?;
     let info = admitted.info;
     if info.verb == "get" {
-        let snapshot = read::state(admitted).await?;
-        let object = snapshot
-            .get(&kind.storage(), &info.namespace, &info.name)
-            .ok_or_else(|| ApiError::not_found(&kind.group_resource(), &info.name))?;
-        return Ok(Answer::document(200, &of(&object), chosen));
+        let object = read::object(admitted, kind).await?;
+        return Ok(Answer::document(200, &scale_of(kind, &object.value()), chosen));
     }
     let ctx = admitted.ctx()?;
     let object = if info.verb == "update" {
@@ -49,12 +47,7 @@ pub(crate) async fn request(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Result
             put(admitted.server, &ctx, kind, &info.namespace, &info.name, &Change::To(&change)).await?
         }
     };
-    Ok(Answer::document(200, &of(&object), chosen))
-}
-
-/// What a scale is checked against.
-fn row() -> Kind {
-    Kind::namespaced("autoscaling", "v1", "Scale", "scales", "scale")
+    Ok(Answer::document(200, &scale_of(kind, &object.value()), chosen))
 }
 
 /// How a scale changes.
@@ -90,15 +83,18 @@ pub async fn put(
             problems.invalid(&Path::new("spec").child("replicas"), replicas, "must be greater than or equal to 0");
             return Err(ApiError::invalid(&row(), name, &problems));
         }
-        let mut new = old.clone();
-        new["spec"]["replicas"] = json!(replicas);
+        let mut new = with_replicas(kind, old, &scale);
         for field in ["resourceVersion", "uid"] {
             if let Some(stated) = scale["metadata"][field].as_str().filter(|text| !text.is_empty()) {
                 new["metadata"][field] = json!(stated);
             }
         }
-        let managers =
-            managers::to_parent(old["metadata"].get("managedFields"), scale["metadata"].get("managedFields"), &kind.api_version());
+        let managers = managers::to_parent_at(
+            old["metadata"].get("managedFields"),
+            scale["metadata"].get("managedFields"),
+            &kind.api_version(),
+            &kind.scale_paths()[0],
+        );
         match managers {
             Some(list) => metadata::of(&mut new).insert("managedFields".to_owned(), list),
             None => metadata::of(&mut new).remove("managedFields"),
@@ -114,8 +110,8 @@ fn changed(ctx: &Ctx, kind: &Kind, parent: &Value, change: &Change<'_>) -> Resul
     let schema = schema::named("autoscaling.v1.Scale").ok_or_else(|| ApiError::internal("no schema of Scale"))?;
     let model = Model { schema: &schema, api_version: managers::API_VERSION, kind: "Scale", reset: FieldSet::default() };
     let writer = Writer { manager: &ctx.field_manager, subresource: "scale", now: ctx.now };
-    let mut old = scale_of(parent);
-    if let Some(list) = managers::of_parent(parent["metadata"].get("managedFields"), &kind.api_version()) {
+    let mut old = scale_of(kind, parent);
+    if let Some(list) = managers::of_parent_at(parent["metadata"].get("managedFields"), &kind.api_version(), &kind.scale_paths()[0]) {
         metadata::of(&mut old).insert("managedFields".to_owned(), list);
     }
     let read = |mut scale: Value| {
@@ -135,65 +131,5 @@ fn changed(ctx: &Ctx, kind: &Kind, parent: &Value, change: &Change<'_>) -> Resul
 
 /// An object's scale.
 pub fn of(object: &Object) -> Value {
-    scale_of(&object.value())
-}
-
-fn scale_of(value: &Value) -> Value {
-    let metadata = &value["metadata"];
-    let mut kept = json!({});
-    for field in ["name", "namespace", "uid", "resourceVersion", "creationTimestamp"] {
-        if let Some(found) = metadata.get(field) {
-            kept[field] = found.clone();
-        }
-    }
-    let replicas = value["status"]["replicas"].as_i64().unwrap_or(0);
-    let mut scale = json!({
-        "kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": kept,
-        "spec": {}, "status": { "replicas": replicas },
-    });
-    if let Some(wanted) = value["spec"]["replicas"].as_i64().filter(|wanted| *wanted != 0) {
-        scale["spec"]["replicas"] = json!(wanted);
-    }
-    if let Some(selector) = selector_text(&value["spec"]["selector"]) {
-        scale["status"]["selector"] = json!(selector);
-    }
-    scale
-}
-
-/// A selector as its query parameter.
-fn selector_text(selector: &Value) -> Option<String> {
-    let map = selector.as_object()?;
-    let plain = !map.contains_key("matchLabels") && !map.contains_key("matchExpressions");
-    let mut terms = Vec::new();
-    let labels = if plain { Some(map) } else { selector["matchLabels"].as_object() };
-    for (key, value) in labels.into_iter().flatten() {
-        terms.push(format!("{key}={}", value.as_str().unwrap_or_default()));
-    }
-    for expression in selector["matchExpressions"].as_array().into_iter().flatten() {
-        let key = expression["key"].as_str().unwrap_or_default();
-        let mut values: Vec<&str> = expression["values"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
-        values.sort_unstable();
-        terms.push(match expression["operator"].as_str().unwrap_or_default() {
-            "In" => format!("{key} in ({})", values.join(",")),
-            "NotIn" => format!("{key} notin ({})", values.join(",")),
-            "DoesNotExist" => format!("!{key}"),
-            _ => key.to_owned(),
-        });
-    }
-    terms.sort();
-    Some(terms.join(","))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn scales_show_the_selector_as_text() {
-        let value = json!({"metadata": {"name": "d"}, "spec": {"replicas": 3, "selector": {"matchLabels": {"b": "2", "a": "1"}}}, "status": {"replicas": 2}});
-        let scale = scale_of(&value);
-        assert_eq!(scale["status"], json!({"replicas": 2, "selector": "a=1,b=2"}));
-        assert_eq!(scale["spec"]["replicas"], 3);
-        assert_eq!(selector_text(&json!({"app": "x"})).as_deref(), Some("app=x"));
-    }
+    scale_of(&object.kind, &object.value())
 }

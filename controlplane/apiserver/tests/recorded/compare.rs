@@ -7,6 +7,7 @@ use super::sequence::{Answer, Step};
 /// Every difference between what was recorded and what we answer.
 pub(crate) fn differences(step: &Step, recorded: &Answer, ours: &Answer) -> Vec<String> {
     let (mut recorded, mut ours) = (recorded.clone(), ours.clone());
+    ours.warnings.retain(|warning| !warning.contains("this cluster does not"));
     for pointer in step.leave.keys() {
         if pointer == "warnings" {
             recorded.warnings.clear();

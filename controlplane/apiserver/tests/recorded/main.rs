@@ -50,7 +50,7 @@ async fn our_answers_are_those_of_kubernetes() {
 
 async fn record(client: &client::Client) {
     for path in sequences() {
-        let answers = read(&path).play(client).await.unwrap_or_else(|error| panic!("{}: {error:#}", path.display()));
+        let answers = read(&path).play(client, true).await.unwrap_or_else(|error| panic!("{}: {error:#}", path.display()));
         let lines: Vec<String> = answers.iter().map(|answer| serde_json::to_string(answer).expect("JSON")).collect();
         std::fs::write(path.with_extension("answers"), lines.join("\n") + "\n").expect("a writable folder");
     }
@@ -64,7 +64,7 @@ async fn replay() {
         let client = client.clone();
         async move {
             let sequence = read(&path);
-            let ours = sequence.play(&client).await;
+            let ours = sequence.play(&client, false).await;
             (path, sequence, ours)
         }
     }))

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::sequence::Answer;
 
 /// What was seen so far in one sequence.
+#[derive(Clone)]
 pub(crate) struct Normal {
     managed_fields: bool,
     uids: Vec<String>,

@@ -1,12 +1,14 @@
 //! A sequence of requests as people write it down, and how it is played against a server.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::client::{Client, Who, lines, whole};
 use super::normal::Normal;
+use super::support::webhook::Webhook;
 
 /// A file of requests.
 #[derive(Debug, Deserialize)]
@@ -53,6 +55,8 @@ pub(crate) struct Step {
     /// What later steps refer to: a name, and a JSON pointer into the answer.
     #[serde(default)]
     pub save: BTreeMap<String, String>,
+    /// Sent again until the answer has this text: upstream follows definitions and policies a moment later.
+    pub until: Option<String>,
     /// For a watch: how many events to wait for.
     pub events: Option<usize>,
     /// Where we differ on purpose: JSON pointers (`*` for every item), each with the reason.
@@ -83,12 +87,27 @@ impl Sequence {
     ///
     /// # Errors
     /// When the server does not answer.
-    pub(crate) async fn play(&self, client: &Client) -> anyhow::Result<Vec<Answer>> {
+    pub(crate) async fn play(&self, client: &Client, is_upstream: bool) -> anyhow::Result<Vec<Answer>> {
         let mut variables = self.variables.clone();
         let mut normal = Normal::new(self.managed_fields);
+        let webhook = Webhook::start().await;
+        for (name, text) in [("webhook", &webhook.url), ("bundle", &webhook.bundle)] {
+            normal.known(name, &text.as_str().into());
+            variables.insert(name.to_owned(), text.clone());
+        }
         let mut answers = Vec::with_capacity(self.steps.len());
         for (index, step) in self.steps.iter().enumerate() {
-            let answer = step.send(client, &mut variables, &mut normal).await;
+            let (mut ticks, mut tries) = (tokio::time::interval(Duration::from_millis(100)), 0);
+            let answer = loop {
+                let mut attempt = normal.clone();
+                let answer = step.send(client, &mut variables, &mut attempt).await;
+                tries += 1;
+                if !is_upstream || tries == 60 || step.until.as_ref().is_none_or(|text| format!("{answer:?}").contains(text)) {
+                    normal = attempt;
+                    break answer;
+                }
+                ticks.tick().await;
+            };
             answers.push(answer.map_err(|error| error.context(format!("step {index}: {}", step.request)))?);
         }
         Ok(answers)

@@ -4,8 +4,10 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use trierarch_api::object::OwnerReference;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{GroupResource, IndexTerm, Kind, Object, ObjectKey, Registry, Snapshot, Uid, Verb};
@@ -13,20 +15,24 @@ use trierarch_api::{GroupResource, IndexTerm, Kind, Object, ObjectKey, Registry,
 pub use plan::{Dependent, Owned, OwnerState, plan};
 
 use crate::action::Plan;
+use crate::resources::EVENTS;
 use crate::runner::{Context, Controller};
 
+const GONE_MAX: usize = 5000;
 pub(crate) const FOREGROUND: &str = "foregroundDeletion";
 pub(crate) const ORPHAN: &str = "orphan";
 
 /// The garbage collector. Keys are objects of every kind.
 pub struct GarbageCollector {
     registry: Arc<Registry>,
+    /// The last owners that went and left dependents.
+    gone: Mutex<VecDeque<Uid>>,
 }
 
 impl GarbageCollector {
     /// Collects objects of all rows in the registry.
     pub fn new(registry: Arc<Registry>) -> Self {
-        Self { registry }
+        Self { registry, gone: Mutex::default() }
     }
 
     /// The resources whose objects can be collected.
@@ -35,7 +41,7 @@ impl GarbageCollector {
             .registry
             .all()
             .iter()
-            .filter(|row| row.stored_as.is_none() && row.allows(Verb::Delete) && row.plural != "events")
+            .filter(|row| row.stored_as.is_none() && row.allows(Verb::Delete) && !row.is(&EVENTS))
             .map(|row| row.group_resource())
             .collect();
         resources.sort();
@@ -46,7 +52,7 @@ impl GarbageCollector {
     /// The row of an owner: any version of its group will do.
     fn row(&self, owner: &OwnerReference) -> Option<Arc<Kind>> {
         let group = owner.api_version.rsplit_once('/').map_or("", |(group, _)| group);
-        self.registry.all().into_iter().find(|row| row.stored_as.is_none() && row.group == group && row.kind == owner.kind)
+        self.registry.of_group(group).into_iter().find(|row| row.stored_as.is_none() && row.kind == owner.kind)
     }
 
     fn owner_key(&self, owner: &OwnerReference, namespace: &str) -> Option<ObjectKey> {
@@ -56,14 +62,13 @@ impl GarbageCollector {
     }
 
     fn dependents(&self, uid: &Uid, view: &dyn Snapshot) -> Vec<Arc<Object>> {
-        let term = IndexTerm::Owner(uid.clone());
-        self.resources().iter().flat_map(|resource| view.by_term(resource, None, &term)).collect()
+        view.all_by_term(&self.registry, &IndexTerm::Owner(uid.clone())).into_iter().filter(|object| !object.kind.is(&EVENTS)).collect()
     }
 
     fn owner_state(&self, object: &Object, owner: &OwnerReference, view: &dyn Snapshot) -> OwnerState {
         let Some(row) = self.row(owner) else {
-            // its kind is unknown here: whether it lives cannot be told
-            return OwnerState::Solid;
+            // its kind is unknown here: whether it lives cannot be told, unless it was seen to go before its definition did
+            return if self.gone.lock().contains(&owner.uid) { OwnerState::Absent } else { OwnerState::Solid };
         };
         if row.namespaced_scope() && object.namespace.is_empty() {
             return OwnerState::Solid;
@@ -112,7 +117,13 @@ impl Controller for GarbageCollector {
         if let Some(old) = old {
             let gone = new.is_none_or(|new| new.uid != old.uid);
             if gone {
-                keys.extend(self.dependents(&old.uid, view).iter().map(|dependent| dependent.key()));
+                let dependents = self.dependents(&old.uid, view);
+                if !dependents.is_empty() {
+                    let mut known = self.gone.lock();
+                    known.push_front(old.uid.clone());
+                    known.truncate(GONE_MAX);
+                }
+                keys.extend(dependents.iter().map(|dependent| dependent.key()));
             }
             if gone || new.is_some_and(|new| new.owner_references != old.owner_references) {
                 keys.extend(old.owner_references.iter().filter_map(|owner| self.owner_key(owner, &old.namespace)));

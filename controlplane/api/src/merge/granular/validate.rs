@@ -96,6 +96,7 @@ fn of_type(kind: &Type, field: Option<&Field>, value: &Value, place: &Place<'_>,
     }
     match kind.base() {
         Type::Any => {}
+        Type::Struct(reference) if reference.schema().takes_instead(value) => {}
         Type::Struct(reference) => fields(reference.schema(), value, Some(place), out),
         Type::Map(inner) => {
             let Some(map) = object(value, Some(place), out) else { return };

@@ -1,0 +1,111 @@
+//! What a new object takes from its class, and which class it has if it names none.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use super::forbidden;
+use crate::kind::{GroupResource, Kind};
+use crate::kinds::json::{fill, flag, has, items, made, members, number, or, push, set, word};
+use crate::kinds::pod_policies::SYSTEM_PRIORITIES;
+use crate::kinds::{networking, storage};
+use crate::snapshot::Snapshot;
+use crate::status::ApiError;
+
+pub const PRIORITIES: GroupResource = GroupResource::new("scheduling.k8s.io", "priorityclasses");
+const RUNTIMES: GroupResource = GroupResource::new("node.k8s.io", "runtimeclasses");
+
+/// # Errors
+/// 403 for a class that does not exist, or that the object contradicts.
+pub fn apply(snapshot: &dyn Snapshot, kind: &Kind, object: &mut Value) -> Result<(), ApiError> {
+    let (classes, marker, field, older) = match (&*kind.group, &*kind.plural) {
+        ("", "pods") => {
+            let spec = made(object, "spec");
+            let classes: Vec<_> = snapshot.list(&PRIORITIES, None).iter().map(|class| class.value()).collect();
+            return priority(&classes, spec).and_then(|()| runtime(snapshot, spec)).map_err(|why| forbidden(kind, object, &why));
+        }
+        ("", "persistentvolumeclaims") => (
+            GroupResource::new("storage.k8s.io", "storageclasses"),
+            storage::DEFAULT_CLASS,
+            "storageClassName",
+            "volume.beta.kubernetes.io/storage-class",
+        ),
+        ("networking.k8s.io", "ingresses") => (
+            GroupResource::new("networking.k8s.io", "ingressclasses"),
+            networking::DEFAULT_CLASS,
+            "ingressClassName",
+            "kubernetes.io/ingress.class",
+        ),
+        _ => return Ok(()),
+    };
+    let defaults = snapshot.list(&classes, None).into_iter().filter(|class| class.value()["metadata"]["annotations"][marker] == "true");
+    // the newest, and of those the first by name
+    if let Some(class) = defaults.rev().max_by_key(|class| class.creation_timestamp)
+        && !has(&object["spec"], field)
+        && !has(&object["metadata"]["annotations"], older)
+    {
+        set(made(object, "spec"), field, class.name.as_str());
+    }
+    Ok(())
+}
+
+/// Gives a pod's spec the priority of its class: one of these, or of the two that always exist.
+///
+/// # Errors
+/// Why the pod is forbidden.
+pub fn priority(classes: &[Arc<Value>], spec: &mut Value) -> Result<(), String> {
+    let class = match word(spec, "priorityClassName") {
+        "" => classes
+            .iter()
+            .filter(|class| flag(class, "globalDefault"))
+            .min_by_key(|class| number(class, "value"))
+            .cloned()
+            .unwrap_or_default(),
+        name => {
+            let system = || SYSTEM_PRIORITIES.iter().find(|(known, _)| *known == name).map(|(_, value)| Arc::new(json!({"value": value})));
+            let found = classes.iter().find(|class| class["metadata"]["name"] == name).cloned().or_else(system);
+            found.ok_or_else(|| format!("no PriorityClass with name {name} was found"))?
+        }
+    };
+    if let Some(name) = class["metadata"]["name"].as_str() {
+        fill(spec, "priorityClassName", name);
+    }
+    let policy = or(word(&class, "preemptionPolicy"), "PreemptLowerPriority");
+    for (field, words, value) in [
+        ("priority", "integer value of priority", json!(number(&class, "value"))),
+        ("preemptionPolicy", "string value of PreemptionPolicy", json!(policy)),
+    ] {
+        if has(spec, field) && spec[field] != value {
+            let [stated, computed] = [&spec[field], &value].map(crate::json_path::text);
+            return Err(format!(
+                "the {words} ({stated}) must not be provided in pod spec; priority admission controller computed {computed} from the given PriorityClass name"
+            ));
+        }
+        set(spec, field, value);
+    }
+    Ok(())
+}
+
+fn runtime(snapshot: &dyn Snapshot, spec: &mut Value) -> Result<(), String> {
+    let Some(name) = spec["runtimeClassName"].as_str() else { return Ok(()) };
+    let class = snapshot.get(&RUNTIMES, "", name).ok_or_else(|| format!("pod rejected: RuntimeClass {name:?} not found"))?.value();
+    if let Some(overhead) = class["overhead"].get("podFixed") {
+        fill(spec, "overhead", overhead.clone());
+        if spec["overhead"] != *overhead {
+            return Err("pod rejected: Pod's Overhead doesn't match RuntimeClass's defined Overhead".to_owned());
+        }
+    }
+    for (key, value) in members(&class["scheduling"], "nodeSelector") {
+        fill(made(spec, "nodeSelector"), key, value.clone());
+        let (wanted, own) = (value.as_str().unwrap_or_default(), word(&spec["nodeSelector"], key));
+        if own != wanted {
+            return Err(format!("conflict: runtimeClass.scheduling.nodeSelector[{key}] = {wanted}; pod.spec.nodeSelector[{key}] = {own}"));
+        }
+    }
+    for toleration in items(&class["scheduling"], "tolerations") {
+        if !items(spec, "tolerations").any(|own| own == toleration) {
+            push(spec, "tolerations", toleration.clone());
+        }
+    }
+    Ok(())
+}

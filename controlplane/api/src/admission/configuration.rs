@@ -1,0 +1,58 @@
+//! Webhooks, policies and bindings with their selectors and expressions parsed: a view that is kept with the object.
+
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::matching::Scope;
+use crate::cel::{Expression, Named};
+use crate::kinds::json::{items, word};
+
+/// Any object of `admissionregistration.k8s.io`: each of its webhooks, or its spec.
+#[derive(Deserialize)]
+#[serde(from = "Value")]
+pub struct Configuration(pub Vec<Terms>);
+
+/// One webhook, policy or binding.
+pub struct Terms {
+    /// As it is written.
+    pub stated: Value,
+    pub scope: Scope,
+    pub(super) conditions: Vec<Named>,
+    pub(super) variables: Vec<Named>,
+    /// For each of `validations` or `mutations`: its expression, and that of its message.
+    pub(super) steps: Vec<(Expression, Option<Expression>)>,
+}
+
+impl From<Value> for Configuration {
+    fn from(object: Value) -> Self {
+        Self(items(&object, "webhooks").chain(object.get("spec")).map(Terms::of).collect())
+    }
+}
+
+impl Terms {
+    fn of(stated: &Value) -> Self {
+        let expression = |holder: &Value| Expression::from(word(holder, "expression").trim().to_owned());
+        let named =
+            |list| items(stated, list).map(|one| Named { name: word(one, "name").to_owned(), expression: expression(one) }).collect();
+        let validations =
+            items(stated, "validations").map(|one| (expression(one), one["messageExpression"].as_str().map(|text| text.to_owned().into())));
+        let mutations = items(stated, "mutations")
+            .map(|one| (expression(&one[if one["patchType"] == "JSONPatch" { "jsonPatch" } else { "applyConfiguration" }]), None));
+        Self {
+            scope: Scope::of(stated),
+            conditions: named("matchConditions"),
+            variables: named("variables"),
+            steps: validations.chain(mutations).collect(),
+            stated: stated.clone(),
+        }
+    }
+
+    pub fn text(&self, field: &str) -> &str {
+        word(&self.stated, field)
+    }
+
+    /// Whether a request goes on when this cannot judge it.
+    pub fn fails_open(&self) -> bool {
+        self.text("failurePolicy") == "Ignore"
+    }
+}

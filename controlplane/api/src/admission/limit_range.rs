@@ -1,0 +1,111 @@
+//! `LimitRanger`: the resources that containers get when they name none, and the bounds of containers, pods and claims.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::forbidden;
+use crate::kind::{GroupResource, Kind};
+use crate::kinds::json::{at, has, items, items_mut, made, members, set, word};
+use crate::quota::{Amounts, amounts, together};
+use crate::snapshot::Snapshot;
+use crate::status::ApiError;
+
+const LISTS: [(&str, &str); 2] = [("containers", "container"), ("initContainers", "init container")];
+const SIDES: [&str; 2] = ["requests", "limits"];
+const TOLD_MAX: usize = 100;
+
+fn ranges(snapshot: &dyn Snapshot, object: &Value) -> Vec<Arc<Value>> {
+    snapshot
+        .list(&GroupResource::new("", "limitranges"), Some(at(object, "/metadata/namespace")))
+        .iter()
+        .map(|range| range.value())
+        .collect()
+}
+
+pub fn fill(snapshot: &dyn Snapshot, pod: &mut Value) {
+    let mut told = Vec::new();
+    for limit in ranges(snapshot, pod).iter().flat_map(|range| items(&range["spec"], "limits")).filter(|limit| limit["type"] == "Container")
+    {
+        for (list, words) in LISTS {
+            for container in items_mut(made(pod, "spec"), list) {
+                for (from, side, what) in [("defaultRequest", "requests", "request"), ("default", "limits", "limit")] {
+                    let missing: Vec<&str> = members(limit, from)
+                        .map(|(name, _)| name.as_str())
+                        .filter(|name| !has(&container["resources"][side], name))
+                        .collect();
+                    missing.iter().for_each(|name| set(made(made(container, "resources"), side), name, limit[from][name].clone()));
+                    told.extend(
+                        (!missing.is_empty()).then(|| format!("{} {what} for {words} {}", missing.join(", "), word(container, "name"))),
+                    );
+                }
+            }
+        }
+    }
+    if !told.is_empty() {
+        set(
+            made(made(pod, "metadata"), "annotations"),
+            "kubernetes.io/limit-ranger",
+            format!("LimitRanger plugin set: {}", told.join("; ")),
+        );
+    }
+}
+
+/// # Errors
+/// 403 with the bounds that are passed.
+pub fn check(snapshot: &dyn Snapshot, kind: &Kind, object: &Value) -> Result<(), ApiError> {
+    if !kind.group.is_empty() || !matches!(&*kind.plural, "pods" | "persistentvolumeclaims") {
+        return Ok(());
+    }
+    let (spec, mut told) = (&object["spec"], Vec::new());
+    for limit in ranges(snapshot, object).iter().flat_map(|range| items(&range["spec"], "limits")) {
+        match (word(limit, "type"), &*kind.kind) {
+            ("Container", "Pod") => {
+                for container in LISTS.iter().flat_map(|(list, _)| items(spec, list)) {
+                    bounds(limit, &SIDES.map(|side| amounts(&container["resources"][side])), &mut told);
+                }
+            }
+            ("Pod", "Pod") => bounds(limit, &SIDES.map(|side| together(spec, side)), &mut told),
+            (of, kind) if of == kind => bounds(limit, &[amounts(&spec["resources"]["requests"]), Amounts::new()], &mut told),
+            _ => {}
+        }
+    }
+    match told.as_slice() {
+        [] => Ok(()),
+        [only] => Err(forbidden(kind, object, only)),
+        many => Err(forbidden(kind, object, &format!("[{}]", many.join(", ")))),
+    }
+}
+
+fn bounds(item: &Value, [requests, limits]: &[Amounts; 2], told: &mut Vec<String>) {
+    let of = word(item, "type");
+    for (field, words) in [("min", "minimum"), ("max", "maximum")] {
+        for (name, bound) in amounts(&item[field]) {
+            let mut sides = [("request", requests.get(&name)), ("limit", limits.get(&name))];
+            if field == "max" && of != "PersistentVolumeClaim" {
+                sides.reverse();
+            }
+            let beyond = sides.iter().find_map(|(side, amount)| {
+                Some((side, amount.filter(|amount| if field == "min" { **amount < bound } else { **amount > bound })?))
+            });
+            let end = match (sides[0], beyond) {
+                ((side, None), _) => format!(".  No {side} is specified"),
+                (_, Some((side, amount))) => format!(", but {side} is {amount}"),
+                _ => continue,
+            };
+            told.push(format!("{words} {name} usage per {of} is {bound}{end}"));
+        }
+    }
+    for (name, bound) in amounts(&item["maxLimitRequestRatio"]) {
+        let but = match [requests, limits]
+            .map(|side| side.get(&name).filter(|amount| !amount.is_zero()).map(|amount| amount.millis() as f64))
+        {
+            [None, _] => "no request is specified or request is 0".to_owned(),
+            [_, None] => "no limit is specified or limit is 0".to_owned(),
+            [Some(request), Some(limit)] if limit / request > bound.approximately() => format!("provided ratio is {:.6}", limit / request),
+            _ => continue,
+        };
+        told.push(format!("{name} max limit to request ratio per {of} is {bound}, but {but}"));
+    }
+    told.truncate(TOLD_MAX);
+}

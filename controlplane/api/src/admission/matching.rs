@@ -1,0 +1,76 @@
+//! Which requests a webhook or a policy is about.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use crate::kind::Kind;
+use crate::kinds::json::{has, items, texts, word};
+use crate::selector::LabelSelector;
+
+/// What is known of a request without its objects.
+pub struct Attributes {
+    /// The row that was asked, then the others that show the same objects.
+    pub rows: Vec<Arc<Kind>>,
+    pub subresource: String,
+    /// `CREATE`, `UPDATE`, `DELETE` or `CONNECT`.
+    pub operation: &'static str,
+    pub name: String,
+    /// The Namespace that the object is in; null if there is none.
+    pub namespace: Arc<Value>,
+}
+
+pub struct Scope {
+    /// `None`: every resource.
+    rules: Option<Vec<Value>>,
+    excluded: Vec<Value>,
+    is_exact: bool,
+    namespaces: LabelSelector,
+    objects: LabelSelector,
+}
+
+impl Scope {
+    /// Of a webhook, or of the spec of a policy or a binding.
+    pub(super) fn of(terms: &Value) -> Self {
+        let stated = terms.get("matchConstraints").or(terms.get("matchResources")).unwrap_or(terms);
+        let selector = |field| {
+            stated.get(field).and_then(|selector| LabelSelector::from_json(selector).ok()).unwrap_or_else(LabelSelector::everything)
+        };
+        let rules: Vec<Value> = items(stated, "rules").chain(items(stated, "resourceRules")).cloned().collect();
+        Self {
+            // a binding without rules leaves them to its policy
+            rules: Some(rules).filter(|rules| !rules.is_empty() || !has(terms, "policyName")),
+            excluded: items(stated, "excludeResourceRules").cloned().collect(),
+            is_exact: stated["matchPolicy"] == "Exact",
+            namespaces: selector("namespaceSelector"),
+            objects: selector("objectSelector"),
+        }
+    }
+
+    /// The row through which it wants to see the request, if it does. An object that is not there is null.
+    pub fn row<'a>(&self, request: &'a Attributes, new: &Value, old: &Value) -> Option<&'a Arc<Kind>> {
+        let rows = &request.rows[..if self.is_exact { 1 } else { request.rows.len() }];
+        let named_by = |rules: &[Value]| rows.iter().find(|row| rules.iter().any(|rule| names(rule, row, request)));
+        let row = self.rules.as_deref().map_or(rows.first(), named_by).filter(|_| named_by(&self.excluded).is_none())?;
+        let selects = |selector: &LabelSelector, object: &Value| selector.matches_json(&object["metadata"]["labels"]);
+        let is_in_namespaces = match (&*row.group, &*row.plural) {
+            ("", "namespaces") => selects(&self.namespaces, if new.is_null() { old } else { new }),
+            _ => !row.namespaced_scope() || selects(&self.namespaces, &request.namespace),
+        };
+        let is_of_objects =
+            self.objects.is_everything() || [new, old].iter().any(|object| has(object, "metadata") && selects(&self.objects, object));
+        (is_in_namespaces && is_of_objects).then_some(row)
+    }
+}
+
+fn names(rule: &Value, row: &Kind, request: &Attributes) -> bool {
+    let fits = |stated: &str, own: &str| stated == "*" || stated == own;
+    let lists = |field: &str, own: &str| texts(rule, field).any(|stated| fits(stated, own));
+    let mut resources = texts(rule, "resources").map(|stated| stated.split_once('/').unwrap_or((stated, "")));
+    resources.any(|(resource, below)| fits(resource, &row.plural) && fits(below, &request.subresource))
+        && lists("operations", request.operation)
+        && lists("apiGroups", &row.group)
+        && lists("apiVersions", &row.version)
+        && word(rule, "scope") != if row.namespaced_scope() { "Cluster" } else { "Namespaced" }
+        && (!has(rule, "resourceNames") || texts(rule, "resourceNames").any(|name| name == request.name))
+}

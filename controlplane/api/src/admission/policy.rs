@@ -1,0 +1,160 @@
+//! What the expressions of a policy, or the conditions of a webhook, make of a request.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+
+use super::configuration::Terms;
+use crate::cel::{Authorize, Expression, Machine, Val};
+use crate::kind::{Kind, Registry};
+use crate::kinds::json::{or, word};
+use crate::merge::granular::{self, Shape};
+use crate::selector::LabelSelector;
+use crate::snapshot::Snapshot;
+use crate::status::Reason;
+
+/// What expressions see. Anything that is not there is null.
+#[derive(Clone, Copy)]
+pub struct Input<'a> {
+    pub request: &'a Value,
+    pub object: &'a Value,
+    pub old: &'a Value,
+    pub namespace: &'a Value,
+    pub params: &'a Value,
+    pub authorize: Authorize<'a>,
+}
+
+/// Why a policy is against a request.
+pub type Denial = (Reason, String);
+
+impl Terms {
+    fn machine<'a>(&'a self, input: Input<'a>) -> Machine<'a> {
+        let mut machine = Machine::default();
+        for (name, value) in [
+            ("request", input.request),
+            ("object", input.object),
+            ("oldObject", input.old),
+            ("namespaceObject", input.namespace),
+            ("params", input.params),
+        ] {
+            machine.set(name, Val::json(value));
+        }
+        machine.set_authorizer(input.authorize);
+        machine.set_variables(&self.variables);
+        machine
+    }
+
+    /// # Errors
+    /// That of a condition, unless another one is false.
+    pub fn conditions_hold(&self, input: Input<'_>) -> Result<bool, String> {
+        let (mut machine, mut outcome) = (self.machine(input), Ok(true));
+        for condition in &self.conditions {
+            match run(&mut machine, &condition.expression) {
+                Ok(Value::Bool(false)) => return Ok(false),
+                Ok(_) => {}
+                Err(why) => outcome = outcome.and(Err(why)),
+            }
+        }
+        outcome
+    }
+
+    /// What an error of the policy itself comes to.
+    pub fn failure(&self, why: String) -> Option<Denial> {
+        (!self.fails_open()).then_some((Reason::Invalid, why))
+    }
+
+    pub fn validate(&self, input: Input<'_>) -> Vec<Denial> {
+        match self.conditions_hold(input) {
+            Ok(true) => {}
+            other => return other.err().and_then(|why| self.failure(why)).into_iter().collect(),
+        }
+        let (mut machine, mut denials) = (self.machine(input), Vec::new());
+        for (index, (expression, message)) in self.steps.iter().enumerate() {
+            let stated = &self.stated["validations"][index];
+            match run(&mut machine, expression) {
+                Ok(Value::Bool(true)) => {}
+                Ok(_) => {
+                    let reason =
+                        [Reason::Forbidden, Reason::RequestEntityTooLarge].into_iter().find(|reason| stated["reason"] == reason.as_str());
+                    let plain = || or(word(stated, "message").trim(), &format!("failed expression: {}", expression.source)).to_owned();
+                    denials.push((reason.unwrap_or(Reason::Invalid), machine.message(message.as_ref()).unwrap_or_else(plain)));
+                }
+                Err(why) => denials.extend(self.failure(why)),
+            }
+        }
+        denials
+    }
+
+    /// The object after all mutations.
+    ///
+    /// # Errors
+    /// Why one of them cannot be made.
+    pub fn mutate(&self, kind: &Kind, input: Input<'_>) -> Result<Value, String> {
+        let mut object = input.object.clone();
+        if !self.conditions_hold(input)? {
+            return Ok(object);
+        }
+        for (index, (expression, _)) in self.steps.iter().enumerate() {
+            let patch = run(&mut self.machine(Input { object: &object, ..input }), expression)?;
+            let patched = if self.stated["mutations"][index]["patchType"] == "JSONPatch" {
+                match crate::merge::json::patch(&object, patch.to_string().as_bytes()) {
+                    Ok(patched) => patched,
+                    Err(_) if fails_a_test(&patch, &object) => continue,
+                    Err(error) => return Err(format!("JSON Patch: {error}")),
+                }
+            } else {
+                let schema = crate::schema::of(kind);
+                granular::validate(&schema, &patch)
+                    .map_err(|why| format!("error applying patch: failed to convert patch object to typed object: {why}"))?;
+                granular::merge(Shape::of(&schema), &object, &patch)
+            };
+            object = crate::decode::checked(kind, patched).map_err(|error| error.message)?.object;
+            // each mutation may double it
+            if crate::problem::length(&object) > MUTATED_BYTES_MAX {
+                return Err("the mutated object is too large".to_owned());
+            }
+        }
+        Ok(object)
+    }
+
+    /// The objects that a binding gives to this policy for a request in `namespace`; one null if it takes none.
+    ///
+    /// # Errors
+    /// Why they cannot be found.
+    pub fn params(&self, binding: &Self, namespace: &str, snapshot: &dyn Snapshot, registry: &Registry) -> Result<Vec<Arc<Value>>, String> {
+        let (Some(kind), Some(wanted)) = (self.stated.get("paramKind"), binding.stated.get("paramRef")) else {
+            return Ok(vec![Arc::default()]);
+        };
+        let (version, kind) = (word(kind, "apiVersion"), word(kind, "kind"));
+        let row = registry
+            .by_kind(version, kind)
+            .ok_or_else(|| format!("failed to find resource referenced by paramKind: '{version}, Kind={kind}'"))?;
+        let namespace = if row.namespaced_scope() { or(word(wanted, "namespace"), namespace) } else { "" };
+        if row.namespaced_scope() && namespace.is_empty() {
+            return Err("cannot use namespaced paramRef in policy binding that matches cluster-scoped resources".to_owned());
+        }
+        let found: Vec<_> = match wanted["name"].as_str() {
+            Some(name) => snapshot.get(&row.storage(), namespace, name).into_iter().collect(),
+            None => {
+                let selector = LabelSelector::from_json(&wanted["selector"]).map_err(|error| error.to_string())?;
+                snapshot.list(&row.storage(), Some(namespace)).into_iter().filter(|object| selector.matches(&object.labels)).collect()
+            }
+        };
+        if found.is_empty() && wanted["parameterNotFoundAction"] != "Allow" {
+            return Err("no params found for policy binding with `Deny` parameterNotFoundAction".to_owned());
+        }
+        Ok(found.iter().map(|object| object.value()).collect())
+    }
+}
+
+/// More than can be stored.
+const MUTATED_BYTES_MAX: usize = 4 << 20;
+
+fn run<'a>(machine: &mut Machine<'a>, expression: &'a Expression) -> Result<Value, String> {
+    machine.run(expression).map_err(|error| format!("expression '{}' resulted in error: {error}", expression.source))
+}
+
+/// Such a patch is a condition that does not hold, and no error.
+fn fails_a_test(patch: &Value, object: &Value) -> bool {
+    patch.as_array().into_iter().flatten().any(|step| step["op"] == "test" && object.pointer(word(step, "path")) != step.get("value"))
+}

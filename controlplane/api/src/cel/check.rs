@@ -1,0 +1,128 @@
+//! What can be told of an expression before it runs: its syntax, that its names, functions and fields exist, and the type of a plain result.
+//! Operands of the wrong type show only when it runs.
+
+use cel::IdedExpr;
+use cel::common::ast::{CallExpr, EntryExpr, Expr, IdedEntryExpr, LiteralValue};
+
+use super::eval::{DEPTH_MAX, NAMESPACES, TYPES, identifier, names_bound_by};
+use super::value::{ANY, unescaped};
+use super::{Expression, collections, kubernetes, operators, text, time};
+use crate::schema::Type;
+
+static BOOL: Type = Type::Bool;
+static TEXT: Type = Type::String;
+static NUMBER: Type = Type::Int64;
+
+/// The names that an expression may use, with their types if these are known.
+pub(crate) type Declared<'a> = [(&'a str, Option<&'a Type>)];
+
+impl Expression {
+    /// The type of its value: [`Type::Any`] where that is not known.
+    ///
+    /// # Errors
+    /// The first mistake, as upstream's compiler shows it.
+    pub(crate) fn check<'a>(&'a self, declared: &Declared<'a>) -> Result<&'a Type, String> {
+        let names = declared.iter().map(|(name, kind)| (*name, kind.unwrap_or(&ANY))).collect();
+        Checker { source: &self.source, names }.of(self.tree()?, 0)
+    }
+
+    pub(crate) fn uses(&self, name: &str) -> bool {
+        self.source.contains(name) && self.tree().is_ok_and(|tree| tree.references().has_variable(name))
+    }
+}
+
+struct Checker<'a> {
+    source: &'a str,
+    names: Vec<(&'a str, &'a Type)>,
+}
+
+impl<'a> Checker<'a> {
+    fn of(&mut self, tree: &'a IdedExpr, depth: usize) -> Result<&'a Type, String> {
+        if depth > DEPTH_MAX {
+            return Err("max recursion depth exceeded".to_owned());
+        }
+        let (depth, outside) = (depth + 1, self.names.len());
+        let kind = match &tree.expr {
+            Expr::Literal(LiteralValue::Boolean(_)) => &BOOL,
+            Expr::Literal(LiteralValue::String(_)) => &TEXT,
+            Expr::Literal(LiteralValue::Int(_)) => &NUMBER,
+            Expr::Literal(_) | Expr::Unspecified => &ANY,
+            Expr::Ident(name) => {
+                self.bound(name).or(TYPES.contains(&name.as_str()).then_some(&ANY)).ok_or_else(|| self.undeclared(name, 0))?
+            }
+            Expr::Select(select) => {
+                let operand = self.of(&select.operand, depth)?;
+                let field = self.field(operand, &select.field)?;
+                if select.test { &BOOL } else { field }
+            }
+            Expr::List(list) => self.all(list.elements.iter().collect(), depth)?,
+            Expr::Map(map) => self.all(parts(&map.entries), depth)?,
+            Expr::Struct(object) => self.all(parts(&object.entries), depth)?,
+            Expr::Call(call) => self.call(call, depth)?,
+            Expr::Comprehension(fold) => {
+                let item = if let Type::List(item) = self.of(&fold.iter_range, depth)? { item } else { &ANY };
+                self.names.extend([(fold.iter_var.as_str(), item), (fold.accu_var.as_str(), &ANY)]);
+                self.all(vec![&fold.accu_init, &fold.loop_step, &fold.result], depth)?
+            }
+        };
+        self.names.truncate(outside);
+        Ok(kind.base())
+    }
+
+    fn all(&mut self, trees: Vec<&'a IdedExpr>, depth: usize) -> Result<&'a Type, String> {
+        trees.into_iter().try_for_each(|tree| self.of(tree, depth).map(drop)).map(|()| &ANY)
+    }
+
+    fn bound(&self, name: &str) -> Option<&'a Type> {
+        self.names.iter().rfind(|(known, _)| *known == name).map(|(_, kind)| *kind)
+    }
+
+    fn field(&self, operand: &'a Type, name: &str) -> Result<&'a Type, String> {
+        let Some(schema) = operand.schema() else { return Ok(if let Type::Map(value) = operand { value } else { &ANY }) };
+        let field = schema.field(name).or_else(|| schema.field(&unescaped(name)?));
+        field.map(|field| &field.kind).ok_or_else(|| self.mistake(&format!(".{name}"), 0, &format!("undefined field '{name}'")))
+    }
+
+    fn call(&mut self, call: &'a CallExpr, depth: usize) -> Result<&'a Type, String> {
+        let name = call.func_name.as_str();
+        let namespace = call.target.as_deref().and_then(identifier).filter(|name| NAMESPACES.contains(name) && self.bound(name).is_none());
+        let full = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}.{name}"));
+        let libraries = [operators::FUNCTIONS, text::FUNCTIONS, collections::FUNCTIONS, time::FUNCTIONS, kubernetes::FUNCTIONS];
+        let (names, arguments) = call.args.split_at(names_bound_by(call));
+        if name.starts_with(char::is_alphabetic)
+            && names.is_empty()
+            && !libraries.iter().flat_map(|all| all.split(' ')).any(|known| known == full)
+        {
+            return Err(self.undeclared(name, name.len()));
+        }
+        self.all(call.target.as_deref().filter(|_| namespace.is_none()).into_iter().collect(), depth)?;
+        self.names.extend(names.iter().filter_map(identifier).map(|name| (name, &ANY)));
+        self.all(arguments.iter().collect(), depth)?;
+        Ok(match name {
+            "_==_" | "_!=_" | "_<_" | "_<=_" | "_>_" | "_>=_" | "_&&_" | "_||_" | "!_" | "@in" => &BOOL,
+            "size" | "int" => &NUMBER,
+            _ => &ANY,
+        })
+    }
+
+    fn undeclared(&self, name: &str, shift: usize) -> String {
+        self.mistake(name, shift, &format!("undeclared reference to '{name}' (in container '')"))
+    }
+
+    /// Points `shift` letters into the first `word`: the parser tells no places.
+    fn mistake(&self, word: &str, shift: usize, text: &str) -> String {
+        let found = (1..)
+            .zip(self.source.lines())
+            .find_map(|(number, line)| Some((number, line, line[..line.find(word)?].chars().count() + shift)));
+        let (number, line, column) = found.unwrap_or((1, "", 0));
+        format!("ERROR: <input>:{number}:{}: {text}\n | {line}\n | {}^", column + 1, ".".repeat(column))
+    }
+}
+
+fn parts(entries: &[IdedEntryExpr]) -> Vec<&IdedExpr> {
+    let both = entries.iter().flat_map(|entry| match &entry.expr {
+        EntryExpr::MapEntry(entry) => [Some(&entry.key), Some(&entry.value)],
+        EntryExpr::StructField(entry) => [None, Some(&entry.value)],
+    });
+    both.flatten().collect()
+}

@@ -1,0 +1,369 @@
+//! Walks an expression's tree: names, literals, and whatever does not evaluate all of its arguments.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use cel::IdedExpr;
+use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedEntryExpr, ListExpr, LiteralValue, SelectExpr};
+use serde_json::Value;
+
+use super::kubernetes::{self, Opaque};
+use super::value::{Budget, Key, Val};
+use super::{Error, Expression, Named, Outcome, collections, fail, operators, text, time};
+
+/// Steps for one expression, and for all on one object. Upstream allows 1 and 10 million of its units, of which one is up to four steps.
+const EXPRESSION_STEPS_MAX: usize = 4_000_000;
+const OBJECT_STEPS_MAX: usize = 20_000_000;
+/// What a question to the authorizer costs, and a pattern that is new.
+const AUTHORIZE_STEPS: usize = 350_000;
+const PATTERN_STEPS: usize = 10_000;
+pub(super) const DEPTH_MAX: usize = 200;
+pub(super) const TYPES: [&str; 11] =
+    ["bool", "bytes", "double", "int", "list", "map", "null_type", "optional_type", "string", "type", "uint"];
+/// Words before a function's name that are no values.
+pub(super) const NAMESPACES: [&str; 8] = ["cel", "format", "ip", "jsonpatch", "lists", "optional", "sets", "strings"];
+
+/// Whether a request is allowed, and why. Its attributes are named as the functions that set them, `check` is the verb.
+pub type Authorize<'a> = &'a dyn Fn(&BTreeMap<String, String>) -> (bool, String);
+
+/// Evaluates expressions on one object, within one budget.
+pub struct Machine<'a> {
+    names: Vec<(&'a str, Outcome<'a>)>,
+    variables: Vec<(&'a Named, Option<Outcome<'a>>)>,
+    authorize: Option<Authorize<'a>>,
+    /// How many of `names` the caller has set, and from where on the others are visible: a variable sees none of its user's.
+    visible: (usize, usize),
+    patterns: BTreeSet<Rc<str>>,
+    budget: Budget,
+    steps_left: usize,
+    depth: usize,
+}
+
+impl Default for Machine<'_> {
+    fn default() -> Self {
+        Self {
+            names: Vec::new(),
+            variables: Vec::new(),
+            authorize: None,
+            visible: (0, 0),
+            patterns: BTreeSet::new(),
+            budget: Budget(0),
+            steps_left: OBJECT_STEPS_MAX,
+            depth: 0,
+        }
+    }
+}
+
+impl<'a> Machine<'a> {
+    pub fn set(&mut self, name: &'a str, value: Val<'a>) {
+        self.names.retain(|(known, _)| *known != name);
+        self.names.push((name, Ok(value)));
+        self.visible = (self.names.len(), 0);
+    }
+
+    /// Offers `variables.NAME`, each evaluated when it is first read.
+    pub fn set_variables(&mut self, variables: &'a [Named]) {
+        self.variables = variables.iter().map(|variable| (variable, None)).collect();
+    }
+
+    /// Offers `authorizer`. The attribute `requestResource` stands for those of the request.
+    pub fn set_authorizer(&mut self, authorize: Authorize<'a>) {
+        self.set("authorizer", Opaque::Check(BTreeMap::new()).into());
+        self.authorize = Some(authorize);
+    }
+
+    /// The value of an expression.
+    ///
+    /// # Errors
+    /// Why it has none.
+    pub fn run(&mut self, expression: &'a Expression) -> Result<Value, Error> {
+        let granted = self.steps_left.min(EXPRESSION_STEPS_MAX);
+        self.budget = Budget(granted);
+        let value = self.eval(expression.tree().or_else(fail)?).and_then(|value| value.to_json(&mut self.budget));
+        self.steps_left -= granted - self.budget.0;
+        if self.budget.0 == 0 { Err(Error::Cost) } else { value }
+    }
+
+    /// One line for a user; `None` if the expression gives none.
+    pub fn message(&mut self, expression: Option<&'a Expression>) -> Option<String> {
+        let text = self.run(expression?).ok()?.as_str()?.trim().to_owned();
+        ((1..=5 * 1024).contains(&text.len()) && !text.contains('\n')).then_some(text)
+    }
+
+    fn eval(&mut self, tree: &'a IdedExpr) -> Outcome<'a> {
+        self.budget.steps(1)?;
+        if self.depth > DEPTH_MAX {
+            return fail("the expression is nested too deeply");
+        }
+        self.depth += 1;
+        let value = match &tree.expr {
+            Expr::Literal(value) => Ok(literal(value)),
+            Expr::Ident(name) => self.name(name),
+            Expr::Select(select) => self.select(select),
+            Expr::List(list) => self.list(list),
+            Expr::Map(map) => self.map(&map.entries),
+            Expr::Struct(object) => self.map(&object.entries),
+            Expr::Call(call) => self.call(call),
+            Expr::Comprehension(fold) => self.fold(fold),
+            Expr::Unspecified => Err(Error::Overload),
+        };
+        self.depth -= 1;
+        // pays for making a text, and for the function that reads it
+        self.budget.steps(value.as_ref().map_or(0, Val::weight) / 10)?;
+        value
+    }
+
+    fn bound(&self, name: &str) -> Option<&Outcome<'a>> {
+        let visible = self.names[..self.visible.0].iter().chain(&self.names[self.visible.1..]);
+        visible.rev().find(|(known, _)| *known == name).map(|(_, value)| value)
+    }
+
+    fn name(&self, name: &str) -> Outcome<'a> {
+        let of_type = || TYPES.iter().find(|known| **known == name).map(|name| Ok(Val::Type(name)));
+        self.bound(name).cloned().or_else(of_type).unwrap_or_else(|| fail(format!("no such attribute(s): {name}")))
+    }
+
+    fn with(&mut self, names: &[(&'a str, Val<'a>)], tree: &'a IdedExpr) -> Outcome<'a> {
+        let before = self.names.len();
+        self.names.extend(names.iter().map(|(name, value)| (*name, Ok(value.clone()))));
+        let value = self.eval(tree);
+        self.names.truncate(before);
+        value
+    }
+
+    fn select(&mut self, select: &'a SelectExpr) -> Outcome<'a> {
+        let name = &select.field;
+        let found = if identifier(&select.operand) == Some("variables") && self.bound("variables").is_none() {
+            self.variable(name).transpose()?
+        } else {
+            match self.eval(&select.operand)? {
+                Val::Optional(inner) if select.test => inner.and_then(|inner| inner.member(name)),
+                Val::Optional(inner) => Some(Val::optional(inner.and_then(|inner| inner.member(name)))),
+                Val::Opaque(_) if name == "requestResource" => Some(Opaque::Check([(name.clone(), String::new())].into()).into()),
+                value => value.member(name),
+            }
+        };
+        if select.test { Ok(Val::Bool(found.is_some())) } else { found.map_or_else(|| fail(format!("no such key: {name}")), Ok) }
+    }
+
+    fn variable(&mut self, name: &str) -> Option<Outcome<'a>> {
+        let at = self.variables.iter().position(|(variable, _)| variable.name == name)?;
+        if let (variable, None) = self.variables[at] {
+            let before = std::mem::replace(&mut self.visible.1, self.names.len());
+            let value = variable.expression.tree().or_else(fail).and_then(|tree| self.eval(tree));
+            self.visible.1 = before;
+            self.variables[at].1 = Some(value.or_else(|error| fail(format!("composited variable {name:?} fails to evaluate: {error}"))));
+        }
+        self.variables[at].1.clone()
+    }
+
+    /// An item or member of a literal; none for an optional one without a value.
+    fn part(&mut self, tree: &'a IdedExpr, is_optional: bool) -> Result<Option<Val<'a>>, Error> {
+        match (self.eval(tree)?.nested(&mut self.budget)?, is_optional) {
+            (value, false) => Ok(Some(value)),
+            (Val::Optional(inner), true) => Ok(inner.as_deref().cloned()),
+            (_, true) => Err(Error::Overload),
+        }
+    }
+
+    fn list(&mut self, list: &'a ListExpr) -> Outcome<'a> {
+        let mut items = Vec::new();
+        for (at, element) in list.elements.iter().enumerate() {
+            items.extend(self.part(element, list.optional_indices.contains(&at))?);
+        }
+        Ok(Val::List(items.into()))
+    }
+
+    fn map(&mut self, entries: &'a [IdedEntryExpr]) -> Outcome<'a> {
+        // the smallest map has room for eleven members
+        self.budget.steps(30)?;
+        let mut members = BTreeMap::new();
+        for entry in entries {
+            let (key, value) = match &entry.expr {
+                EntryExpr::MapEntry(entry) => (self.eval(&entry.key)?.key()?, self.part(&entry.value, entry.optional)?),
+                EntryExpr::StructField(entry) => (Key::Text(entry.field.as_str().into()), self.part(&entry.value, entry.optional)?),
+            };
+            members.extend(value.map(|value| (key, value)));
+        }
+        Ok(Val::Map(members.into()))
+    }
+
+    /// What the parser makes of `all`, `exists`, `exists_one`, `map` and `filter`.
+    fn fold(&mut self, fold: &'a ComprehensionExpr) -> Outcome<'a> {
+        let items = self.eval(&fold.iter_range)?.items(&mut self.budget)?;
+        let (start, at) = (self.eval(&fold.accu_init), self.names.len());
+        self.names.extend([(fold.accu_var.as_str(), start), (fold.iter_var.as_str(), Ok(Val::Null))]);
+        for item in items {
+            if !matches!(self.eval(&fold.loop_cond), Ok(Val::Bool(true))) {
+                break;
+            }
+            self.names[at + 1].1 = Ok(item);
+            self.names[at].1 = self.eval(&fold.loop_step);
+        }
+        let value = self.eval(&fold.result);
+        self.names.truncate(at);
+        value
+    }
+
+    fn call(&mut self, call: &'a CallExpr) -> Outcome<'a> {
+        let namespace = call.target.as_deref().and_then(identifier).filter(|name| NAMESPACES.contains(name) && self.bound(name).is_none());
+        let target = call.target.as_deref().filter(|_| namespace.is_none());
+        let name = call.func_name.as_str();
+        match (name, target, &call.args[..]) {
+            ("_&&_" | "_||_", _, sides) => decide(name == "_||_", sides.iter().map(|side| self.eval(side))),
+            ("_?_:_", _, [condition, yes, no]) => {
+                let holds = truth(self.eval(condition))?;
+                self.eval(if holds { yes } else { no })
+            }
+            ("@not_strictly_false", _, [inner]) => Ok(Val::Bool(truth(self.eval(inner)) != Ok(false))),
+            ("_+_", _, [so_far, more]) if identifier(so_far) == Some("@result") => self.accumulate(more),
+            ("bind", None, [name, value, body]) => {
+                let value = self.eval(value)?;
+                self.with(&[(identifier(name).ok_or(Error::Overload)?, value)], body)
+            }
+            ("or" | "orValue", Some(target), [otherwise]) => match self.eval(target)? {
+                Val::Optional(None) => self.eval(otherwise),
+                Val::Optional(Some(inner)) if name == "orValue" => Ok(Val::clone(&inner)),
+                some @ Val::Optional(_) => Ok(some),
+                _ => Err(Error::Overload),
+            },
+            (_, Some(target), arguments) if names_bound_by(call) > 0 => {
+                let (names, bodies) = arguments.split_at(names_bound_by(call));
+                let (value, names): (_, Vec<_>) = (self.eval(target)?, names.iter().filter_map(identifier).collect());
+                match (&names[..], bodies) {
+                    (&[item], [body]) => self.each(name, &value, item, body),
+                    (&[key, item], [filter @ .., body]) => self.each_pair(name, &value, [key, item], filter.first(), body),
+                    _ => Err(Error::Overload),
+                }
+            }
+            (_, _, arguments) => {
+                let values = target.into_iter().chain(arguments).map(|tree| self.eval(tree)).collect::<Result<Vec<_>, _>>()?;
+                match namespace {
+                    Some(namespace) => self.function(&format!("{namespace}.{name}"), &values),
+                    None => self.function(name, &values),
+                }
+            }
+        }
+    }
+
+    /// Adds to the result of a fold in place: a copy for each item would take the square of their number.
+    fn accumulate(&mut self, more: &'a IdedExpr) -> Outcome<'a> {
+        let more = self.eval(more)?;
+        let (_, so_far) = self.names.iter_mut().rfind(|(name, _)| *name == "@result").ok_or(Error::Overload)?;
+        match (std::mem::replace(so_far, Ok(Val::Null))?, more) {
+            (Val::List(mut items), Val::List(more)) => {
+                Rc::make_mut(&mut items).extend(more.iter().cloned());
+                Ok(Val::List(items))
+            }
+            (so_far, more) => operators::call("_+_", &[so_far, more], &mut self.budget),
+        }
+    }
+
+    fn each(&mut self, function: &str, value: &Val<'a>, name: &'a str, body: &'a IdedExpr) -> Outcome<'a> {
+        match (function, value) {
+            ("sortBy", _) => {
+                let items = value.items(&mut self.budget)?.into_iter();
+                let keyed = items.map(|item| Ok((self.with(&[(name, item.clone())], body)?, item))).collect::<Result<_, Error>>()?;
+                collections::sorted(keyed, &mut self.budget)
+            }
+            (_, Val::Optional(None)) => Ok(Val::Optional(None)),
+            (_, Val::Optional(Some(inner))) => {
+                let mapped = self.with(&[(name, Val::clone(inner))], body)?.nested(&mut self.budget)?;
+                Ok(if function == "optMap" { Val::optional(Some(mapped)) } else { mapped })
+            }
+            _ => Err(Error::Overload),
+        }
+    }
+
+    /// The macros with two names: index and item, or key and value.
+    fn each_pair(
+        &mut self,
+        function: &str,
+        value: &Val<'a>,
+        names: [&'a str; 2],
+        filter: Option<&'a IdedExpr>,
+        body: &'a IdedExpr,
+    ) -> Outcome<'a> {
+        let (mut keys, mut results) = (Vec::new(), Vec::new());
+        for (at, item) in value.items(&mut self.budget)?.into_iter().enumerate() {
+            let (item, key) = if value.is_list() { (item, Val::count(at)) } else { (value.at(&item)?.unwrap_or(Val::Null), item) };
+            self.budget.bytes(item.weight())?;
+            let bound = [(names[0], key.clone()), (names[1], item)];
+            if filter.map_or(Ok(true), |filter| truth(self.with(&bound, filter)))? {
+                keys.push(key.key()?);
+                results.push(self.with(&bound, body).and_then(|result| result.nested(&mut self.budget)));
+            }
+        }
+        if matches!(function, "all" | "exists") {
+            return decide(function == "exists", results.into_iter());
+        }
+        let results = results.into_iter().collect::<Result<Vec<_>, _>>()?;
+        match function {
+            "transformList" => Ok(Val::list(results)),
+            "transformMap" => Ok(Val::Map(Rc::new(keys.into_iter().zip(results).collect()))),
+            "transformMapEntry" => collections::merged(&results, &mut self.budget),
+            _ => Ok(Val::Bool(results.iter().filter(|result| matches!(result, Val::Bool(true))).count() == 1)),
+        }
+    }
+
+    /// The first library that has the function for such values answers.
+    #[inline(never)]
+    fn function(&mut self, name: &str, values: &[Val<'a>]) -> Outcome<'a> {
+        match (name, values) {
+            ("matches" | "find" | "findAll", [_, Val::Text(pattern), ..]) if self.patterns.insert(Rc::clone(pattern)) => {
+                self.budget.steps(PATTERN_STEPS)?
+            }
+            ("check", [Val::Opaque(check), Val::Text(verb)]) => {
+                let (Opaque::Check(attributes), Some(authorize)) = (&**check, self.authorize) else { return Err(Error::Overload) };
+                self.budget.steps(AUTHORIZE_STEPS)?;
+                let (allowed, reason) = authorize(&attributes.clone().into_iter().chain([(name.to_owned(), verb.to_string())]).collect());
+                return Ok(Opaque::Decision(allowed, reason).into());
+            }
+            _ => {}
+        }
+        let libraries = [operators::call, text::call, collections::call, time::call, kubernetes::call];
+        let mut answers = libraries.into_iter().map(|library| library(name, values, &mut self.budget));
+        answers.find(|answer| !matches!(answer, Err(Error::Overload))).unwrap_or(Err(Error::Overload))
+    }
+}
+
+/// How many of a macro's first arguments are names that it binds.
+pub(super) fn names_bound_by(call: &CallExpr) -> usize {
+    match (call.func_name.as_str(), call.args.len()) {
+        ("optMap" | "optFlatMap" | "sortBy", 2) | ("bind", 3) => 1,
+        ("all" | "exists" | "existsOne" | "exists_one", 3) | ("transformList" | "transformMap" | "transformMapEntry", 3 | 4) => 2,
+        _ => 0,
+    }
+}
+
+pub(super) fn identifier(tree: &IdedExpr) -> Option<&str> {
+    if let Expr::Ident(name) = &tree.expr { Some(name) } else { None }
+}
+
+fn truth(value: Outcome<'_>) -> Result<bool, Error> {
+    if let Val::Bool(flag) = value? { Ok(flag) } else { Err(Error::Overload) }
+}
+
+/// `||` if `decisive` is true, else `&&`. A side that decides does so whatever errors the others have.
+fn decide<'a>(decisive: bool, sides: impl Iterator<Item = Outcome<'a>>) -> Outcome<'a> {
+    let mut otherwise = Ok(!decisive);
+    for side in sides.map(truth) {
+        if side == Ok(decisive) {
+            return Ok(Val::Bool(decisive));
+        }
+        otherwise = otherwise.and(side);
+    }
+    otherwise.map(Val::Bool)
+}
+
+fn literal<'a>(value: &LiteralValue) -> Val<'a> {
+    match value {
+        LiteralValue::Null => Val::Null,
+        LiteralValue::Boolean(flag) => Val::Bool(*flag.inner()),
+        LiteralValue::Int(number) => Val::Int(*number.inner()),
+        LiteralValue::UInt(number) => Val::Uint(*number.inner()),
+        LiteralValue::Double(number) => Val::Double(*number.inner()),
+        LiteralValue::String(text) => Val::text(text.inner()),
+        LiteralValue::Bytes(bytes) => Val::Bytes(bytes.inner().into()),
+    }
+}

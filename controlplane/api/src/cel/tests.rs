@@ -1,0 +1,75 @@
+//! Limits and errors. What functions answer is compared with Kubernetes in `integration/recorded/expressions.yaml`.
+
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use super::*;
+
+fn run(source: &str) -> Result<Value, Error> {
+    let (expression, object) =
+        (Expression::from(source.to_owned()), json!({"text": "ä".repeat(50_000), "list": (0..20_000).collect::<Vec<_>>()}));
+    expression.check(&[("self", None)]).or_else(fail)?;
+    let mut machine = Machine::default();
+    machine.set("self", Val::json(&object));
+    machine.run(&expression)
+}
+
+#[test]
+fn work_and_memory_end_at_the_budget() {
+    for source in [
+        "self.list.all(a, self.list.all(b, a + b >= 0)) || true",
+        "self.text.replace('ä', self.text)",
+        "self.list.map(a, '').join(self.text)",
+        "self.list.map(a, self.text)",
+        "self.list.map(a, self)",
+        "self.list.distinct()",
+        "lists.range(9223372036854775807)",
+        "self.list.exists(a, 'x'.matches(string(a)))",
+        &format!("['ab']{}", ".map(a, a + a)".repeat(60)),
+        &format!("[1]{}", ".map(a, [a, a])".repeat(40)),
+    ] {
+        assert_eq!(run(source).map(drop), Err(Error::Cost), "{source}");
+    }
+    assert_eq!(run("self.list.map(a, a * 2).filter(a, a % 4 == 0).size()"), Ok(json!(10_000)));
+}
+
+#[test]
+fn nothing_is_deep_enough_for_the_stack() {
+    for count in [300, 1400, 2900, 20_000] {
+        let nested = |open: &str, close: &str| format!("{}self{}", open.repeat(count), close.repeat(count));
+        for (open, close) in
+            [("[", "]"), ("size(", ")"), ("", "+1"), ("", ".a"), ("", ".map(a,[a])"), ("true?1:", ""), ("{1:", "}"), ("-(", ")")]
+        {
+            assert!(run(&nested(open, close)).is_err(), "{open} {close} {count}");
+        }
+    }
+    assert_eq!(run(&format!("0{}", "+1".repeat(190))), Ok(json!(190)));
+}
+
+#[test]
+fn a_variable_is_evaluated_when_it_is_read_and_sees_no_name_of_its_reader() {
+    let variables = json!([{"name": "a", "expression": "object"}, {"name": "loop", "expression": "variables.loop"}]);
+    let variables: Vec<Named> = serde_json::from_value(variables).unwrap();
+    let [good, endless] = ["[2].map(object, variables.a + object)", "variables.loop"].map(|source| Expression::from(source.to_owned()));
+    let mut machine = Machine::default();
+    machine.set("object", Val::Int(1));
+    machine.set_variables(&variables);
+    assert_eq!(machine.run(&good), Ok(json!([3])));
+    assert!(machine.run(&endless).unwrap_err().to_string().ends_with("nested too deeply"));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 60, ..ProptestConfig::default() })]
+    #[test]
+    fn no_function_panics_whatever_it_is_given(arguments in prop::collection::vec(prop::sample::select(&[
+        "''", "'ä%.ä'", "'a%'", "-9223372036854775808", "1", "18446744073709551615u", "0.0/0.0", "null", "[]", "[1.0, 0.0/0.0]", "{'a': [1]}", "b'\\xff'",
+        "quantity('9E')", "cidr('::/0')", "url('/')", "duration('-1h')", "timestamp(0)", "optional.none()",
+    ][..]), 1..4)) {
+        let libraries = [operators::FUNCTIONS, text::FUNCTIONS, collections::FUNCTIONS, time::FUNCTIONS, kubernetes::FUNCTIONS];
+        let calls = libraries.iter().flat_map(|all| all.split(' ')).filter(|name| *name != "namespace").map(|name| format!("{name}({})", arguments.join(", ")));
+        for source in calls.chain([" + ", " - ", " * ", " / ", " % ", " < ", " in "].map(|operator| arguments.join(operator))) {
+            let expression = Expression::from(format!("({source}) == 1 || true"));
+            prop_assert_eq!(Machine::default().run(&expression), Ok(json!(true)), "{}", source);
+        }
+    }
+}

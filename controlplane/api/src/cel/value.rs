@@ -1,0 +1,327 @@
+//! Values, and what comparing and copying them costs.
+
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use jiff::{SignedDuration, Timestamp};
+use serde_json::Value;
+
+use super::kubernetes::Opaque;
+use super::{Error, Outcome, fail};
+use crate::schema::{ListType, Type};
+
+/// So many bytes cost as much as a step.
+const BYTES_PER_STEP: usize = 10;
+/// What an expression builds nests no deeper: values are compared and dropped by recursion.
+const NESTING_MAX: usize = 48;
+
+/// Cheap to clone.
+#[derive(Clone, Debug)]
+pub enum Val<'a> {
+    Null,
+    Bool(bool),
+    Int(i64),
+    Uint(u64),
+    Double(f64),
+    Text(Rc<str>),
+    Bytes(Rc<[u8]>),
+    Time(Timestamp),
+    Duration(SignedDuration),
+    Type(&'static str),
+    List(Rc<Vec<Self>>),
+    Map(Rc<BTreeMap<Key, Self>>),
+    /// A list of the object that is looked at, and the type of its items.
+    Array {
+        items: &'a [Value],
+        kind: &'a Type,
+        is_ordered: bool,
+    },
+    /// A map or struct of that object.
+    Object(&'a serde_json::Map<String, Value>, &'a Type),
+    Optional(Option<Rc<Self>>),
+    Opaque(Rc<Opaque>),
+}
+
+/// What a map is indexed by.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Key {
+    Bool(bool),
+    Int(i128),
+    Text(Rc<str>),
+}
+
+/// Steps that are left.
+pub(super) struct Budget(pub(super) usize);
+
+impl Budget {
+    pub(super) fn steps(&mut self, steps: usize) -> Result<(), Error> {
+        self.0 = self.0.saturating_sub(steps);
+        if self.0 == 0 { Err(Error::Cost) } else { Ok(()) }
+    }
+
+    pub(super) fn bytes(&mut self, bytes: usize) -> Result<(), Error> {
+        self.steps(1 + bytes / BYTES_PER_STEP)
+    }
+}
+
+pub(super) static ANY: Type = Type::Any;
+
+impl<'a> Val<'a> {
+    /// JSON of which no schema is known.
+    pub fn json(value: &'a Value) -> Self {
+        Self::typed(value, &ANY, &ListType::Atomic)
+    }
+
+    pub(crate) fn typed(value: &'a Value, kind: &'a Type, list: &ListType) -> Self {
+        match (value, kind.base()) {
+            (Value::Null, _) => Self::Null,
+            (Value::Bool(flag), _) => Self::Bool(*flag),
+            (Value::Number(number), kind) => match number.as_i64().filter(|_| !matches!(kind, Type::Float64)) {
+                Some(whole) => Self::Int(whole),
+                None => Self::Double(number.as_f64().unwrap_or(f64::NAN)),
+            },
+            (Value::String(text), kind) => {
+                let parsed = match kind {
+                    Type::Time => text.parse().or_else(|_| format!("{text}T00:00:00Z").parse()).ok().map(Self::Time),
+                    Type::Duration => super::duration(text).map(Self::Duration),
+                    Type::Bytes => STANDARD.decode(text).ok().map(|bytes| Self::Bytes(bytes.into())),
+                    _ => None,
+                };
+                parsed.unwrap_or_else(|| Self::text(text))
+            }
+            (Value::Array(items), Type::List(kind)) => Self::Array { items, kind, is_ordered: *list == ListType::Atomic },
+            (Value::Array(items), _) => Self::Array { items, kind: &ANY, is_ordered: true },
+            (Value::Object(members), kind) => Self::Object(members, kind),
+        }
+    }
+
+    pub(super) fn text(text: impl AsRef<str>) -> Self {
+        Self::Text(text.as_ref().into())
+    }
+
+    pub(super) fn count(count: usize) -> Self {
+        Self::Int(i64::try_from(count).unwrap_or(i64::MAX))
+    }
+
+    pub(super) fn list(items: impl IntoIterator<Item = Self>) -> Self {
+        Self::List(Rc::new(items.into_iter().collect()))
+    }
+
+    pub(crate) fn optional(value: Option<Self>) -> Self {
+        Self::Optional(value.map(Rc::new))
+    }
+
+    pub(super) fn type_name(&self) -> &'static str {
+        match self {
+            Self::Null => "null_type",
+            Self::Bool(_) => "bool",
+            Self::Int(_) => "int",
+            Self::Uint(_) => "uint",
+            Self::Double(_) => "double",
+            Self::Text(_) => "string",
+            Self::Bytes(_) => "bytes",
+            Self::Time(_) => "google.protobuf.Timestamp",
+            Self::Duration(_) => "google.protobuf.Duration",
+            Self::Type(_) => "type",
+            Self::List(_) | Self::Array { .. } => "list",
+            Self::Map(_) | Self::Object(..) => "map",
+            Self::Optional(_) => "optional_type",
+            Self::Opaque(_) => "opaque",
+        }
+    }
+
+    pub(super) fn is_list(&self) -> bool {
+        matches!(self, Self::List(_) | Self::Array { .. })
+    }
+
+    /// The bytes of a text; 0 for anything else.
+    pub(super) fn weight(&self) -> usize {
+        match self {
+            Self::Text(text) => text.len(),
+            Self::Bytes(bytes) => bytes.len(),
+            Self::Opaque(opaque) => opaque.weight(),
+            Self::Optional(Some(inner)) => inner.weight(),
+            _ => 0,
+        }
+    }
+
+    pub(super) fn size(&self) -> Option<usize> {
+        match self {
+            Self::Text(text) => Some(text.chars().count()),
+            Self::Bytes(bytes) => Some(bytes.len()),
+            Self::List(items) => Some(items.len()),
+            Self::Array { items, .. } => Some(items.len()),
+            Self::Map(members) => Some(members.len()),
+            Self::Object(members, _) => Some(members.len()),
+            _ => None,
+        }
+    }
+
+    pub(super) fn key(&self) -> Result<Key, Error> {
+        match self {
+            Self::Bool(flag) => Ok(Key::Bool(*flag)),
+            Self::Int(number) => Ok(Key::Int((*number).into())),
+            Self::Uint(number) => Ok(Key::Int((*number).into())),
+            Self::Text(text) => Ok(Key::Text(Rc::clone(text))),
+            _ => Err(Error::Overload),
+        }
+    }
+
+    /// A member by its name. A field that is null is not there, and one whose name is no identifier is found by its escaped one.
+    pub(super) fn member(&self, name: &str) -> Option<Self> {
+        match self {
+            Self::Map(members) => members.get(&Key::Text(name.into())).cloned(),
+            Self::Object(members, Type::Struct(reference)) => {
+                let found = members.get_key_value(name).or_else(|| members.get_key_value(&unescaped(name)?));
+                found.filter(|(_, value)| !value.is_null()).map(|(name, value)| match reference.schema().field(name) {
+                    Some(field) => Self::typed(value, &field.kind, &field.list),
+                    None => Self::json(value),
+                })
+            }
+            Self::Object(members, Type::Map(kind)) => members.get(name).map(|value| Self::typed(value, kind, &ListType::Atomic)),
+            Self::Object(members, _) => members.get(name).map(Self::json),
+            _ => None,
+        }
+    }
+
+    /// An item or a member.
+    pub(super) fn at(&self, index: &Self) -> Result<Option<Self>, Error> {
+        let place = |number: i128| usize::try_from(number).unwrap_or(usize::MAX);
+        match (self, index.key()?) {
+            (Self::List(items), Key::Int(at)) => Ok(items.get(place(at)).cloned()),
+            (Self::Array { items, kind, .. }, Key::Int(at)) => {
+                Ok(items.get(place(at)).map(|item| Self::typed(item, kind, &ListType::Atomic)))
+            }
+            (Self::Map(members), key) => Ok(members.get(&key).cloned()),
+            (Self::Object(..), Key::Text(name)) => Ok(self.member(&name)),
+            (Self::Object(..), _) => Ok(None),
+            _ => Err(Error::Overload),
+        }
+    }
+
+    /// The items of a list, or the keys of a map.
+    pub(super) fn items(&self, budget: &mut Budget) -> Result<Vec<Self>, Error> {
+        let paid = |item: Self| budget.bytes(item.weight()).map(|()| item);
+        let of_key = |key: &Key| match key {
+            Key::Bool(flag) => Self::Bool(*flag),
+            Key::Int(number) => i64::try_from(*number).map_or(Self::Uint(u64::try_from(*number).unwrap_or(0)), Self::Int),
+            Key::Text(text) => Self::Text(Rc::clone(text)),
+        };
+        let items: &mut dyn Iterator<Item = Self> = match self {
+            Self::List(items) => &mut items.iter().cloned(),
+            Self::Array { items, kind, .. } => &mut items.iter().map(|item| Self::typed(item, kind, &ListType::Atomic)),
+            Self::Map(members) => &mut members.keys().map(of_key),
+            Self::Object(members, _) => &mut members.keys().map(Self::text),
+            _ => return Err(Error::Overload),
+        };
+        items.map(paid).collect()
+    }
+
+    pub(super) fn order(&self, other: &Self) -> Option<Ordering> {
+        match (self, other) {
+            (Self::Double(_), _) | (_, Self::Double(_)) => self.double()?.partial_cmp(&other.double()?),
+            (Self::Int(_) | Self::Uint(_), Self::Int(_) | Self::Uint(_)) => Some(self.key().ok()?.cmp(&other.key().ok()?)),
+            (Self::Bool(left), Self::Bool(right)) => Some(left.cmp(right)),
+            (Self::Text(left), Self::Text(right)) => Some(left.cmp(right)),
+            (Self::Bytes(left), Self::Bytes(right)) => Some(left.cmp(right)),
+            (Self::Time(left), Self::Time(right)) => Some(left.cmp(right)),
+            (Self::Duration(left), Self::Duration(right)) => Some(left.cmp(right)),
+            _ => None,
+        }
+    }
+
+    pub(super) fn double(&self) -> Option<f64> {
+        match self {
+            Self::Int(number) => Some(*number as f64),
+            Self::Uint(number) => Some(*number as f64),
+            Self::Double(number) => Some(*number),
+            _ => None,
+        }
+    }
+
+    pub(super) fn equals(&self, other: &Self, budget: &mut Budget) -> Result<bool, Error> {
+        budget.bytes(self.weight().min(other.weight()))?;
+        Ok(match (self, other) {
+            (Self::Null, Self::Null) | (Self::Optional(None), Self::Optional(None)) => true,
+            (Self::Optional(Some(left)), Self::Optional(Some(right))) => left.equals(right, budget)?,
+            (Self::Type(left), Self::Type(right)) => left == right,
+            (Self::Opaque(left), Self::Opaque(right)) => left == right,
+            (Self::List(_) | Self::Array { .. } | Self::Map(_) | Self::Object(..), _) => {
+                self.type_name() == other.type_name() && self.size() == other.size() && self.has_same_parts(other, budget)?
+            }
+            _ => self.order(other) == Some(Ordering::Equal),
+        })
+    }
+
+    fn has_same_parts(&self, other: &Self, budget: &mut Budget) -> Result<bool, Error> {
+        let theirs = other.items(budget)?;
+        for (own, their) in self.items(budget)?.iter().zip(&theirs) {
+            let same = match self {
+                Self::Array { is_ordered: false, .. } => own.equals(their, budget)? || own.position(&theirs, budget)?.is_some(),
+                Self::Array { .. } | Self::List(_) => own.equals(their, budget)?,
+                _ => Self::optional(self.at(own)?).equals(&Self::optional(other.at(own)?), budget)?,
+            };
+            if !same {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Where it is among these.
+    pub(super) fn position(&self, items: &[Self], budget: &mut Budget) -> Result<Option<usize>, Error> {
+        items.iter().enumerate().find_map(|(at, item)| self.equals(item, budget).map(|same| same.then_some(at)).transpose()).transpose()
+    }
+
+    /// Itself, if it may be put into something else.
+    pub(super) fn nested(self, budget: &mut Budget) -> Outcome<'a> {
+        fn descend(value: &Val<'_>, depth: usize, budget: &mut Budget) -> Result<(), Error> {
+            budget.steps(1)?;
+            match value {
+                _ if depth > NESTING_MAX => fail("a value is nested too deeply"),
+                Val::List(items) => items.iter().try_for_each(|item| descend(item, depth + 1, budget)),
+                Val::Map(members) => members.values().try_for_each(|item| descend(item, depth + 1, budget)),
+                Val::Optional(Some(inner)) => descend(inner, depth + 1, budget),
+                _ => Ok(()),
+            }
+        }
+        descend(&self, 0, budget).map(|()| self)
+    }
+
+    pub(super) fn to_json(&self, budget: &mut Budget) -> Result<Value, Error> {
+        budget.bytes(self.weight())?;
+        Ok(match self {
+            Self::Null | Self::Optional(None) => Value::Null,
+            Self::Optional(Some(inner)) => inner.to_json(budget)?,
+            Self::Bool(flag) => (*flag).into(),
+            Self::Int(number) => (*number).into(),
+            Self::Uint(number) => (*number).into(),
+            Self::Double(number) => (*number).into(),
+            Self::Bytes(bytes) => STANDARD.encode(bytes).into(),
+            Self::List(_) | Self::Array { .. } => self.items(budget)?.iter().map(|item| item.to_json(budget)).collect::<Result<_, _>>()?,
+            Self::Map(_) | Self::Object(..) => {
+                let mut members = serde_json::Map::new();
+                for key in self.items(budget)? {
+                    members.insert(super::text::of(&key)?, self.at(&key)?.unwrap_or(Self::Null).to_json(budget)?);
+                }
+                members.into()
+            }
+            other => super::text::of(other)?.into(),
+        })
+    }
+}
+
+/// The field that an identifier such as `a__dash__b` or `__namespace__` stands for.
+pub(super) fn unescaped(name: &str) -> Option<String> {
+    let letter = |(at, part)| match (at % 2, part) {
+        (1, "dash") => "-",
+        (1, "dot") => ".",
+        (1, "slash") => "/",
+        (1, "underscores") => "__",
+        (_, part) => part,
+    };
+    name.contains("__").then(|| name.split("__").enumerate().map(letter).collect())
+}

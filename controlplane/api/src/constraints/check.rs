@@ -1,0 +1,219 @@
+//! The walk that checks a value. What an update leaves as it was passes, even if it would not today (`Spec:` Kubernetes "Validation ratcheting").
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde_json::Value;
+
+use super::validation_rule::{self, Due};
+use super::{Check, Node, below};
+use crate::problem::{Path, ProblemKind, Problems};
+use crate::schema::ListType;
+use crate::{formats, pattern};
+
+/// Upstream has other words for the same problem of a built-in kind and of a custom one.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Wording {
+    BuiltIn,
+    Custom,
+}
+
+struct Walk<'a, 'p> {
+    wording: Wording,
+    problems: &'p mut Problems,
+    /// Rules rely on types and sizes, so they wait until these are known to be right.
+    due: Vec<Due<'a>>,
+}
+
+impl Node {
+    pub(crate) fn check(&self, value: &Value, old: Option<&Value>, path: &Path, wording: Wording, problems: &mut Problems) {
+        use ProblemKind::{NotSupported, Required, TooLong, TooMany, TypeInvalid};
+        let mut walk = Walk { wording, problems, due: Vec::new() };
+        walk.value(self, value, old, path);
+        if !walk.problems.0.iter().any(|problem| matches!(problem.kind, NotSupported | Required | TooLong | TooMany | TypeInvalid)) {
+            validation_rule::run(walk.due, walk.problems);
+        } else if self.has_rules() {
+            let why =
+                "some validation rules were not checked because the object was invalid; correct the existing errors to complete validation";
+            problems.invalid(&Path::root(), Value::Null, why);
+        }
+    }
+
+    /// What tells an item from the others of this list.
+    fn identity(&self, item: &Value) -> Option<Value> {
+        match &self.list {
+            ListType::Atomic => None,
+            ListType::Set => Some(item.clone()),
+            ListType::Map(keys) => Some(keys.iter().filter_map(|key| Some((key.as_ref(), item.get(key.as_ref())?.clone()))).collect()),
+        }
+    }
+}
+
+fn type_of(value: &Value) -> &'static str {
+    match value {
+        Value::Bool(_) => "boolean",
+        Value::Number(number) if number.is_i64() => "integer",
+        other => crate::decode::json_type(other),
+    }
+}
+
+fn size(value: &Value) -> usize {
+    match value {
+        Value::String(text) => text.chars().count(),
+        Value::Array(items) => items.len(),
+        Value::Object(members) => members.len(),
+        _ => 0,
+    }
+}
+
+/// To Go, a field that is empty is one that is not there.
+fn is_unset(value: &Value) -> bool {
+    value.is_null() || value == "" || value.as_array().is_some_and(Vec::is_empty)
+}
+
+impl<'a> Walk<'a, '_> {
+    fn value(&mut self, node: &'a Node, value: &'a Value, old: Option<&'a Value>, path: &Path) {
+        let is_unchanged = old == Some(value);
+        if self.problems.is_full() || (value.is_null() && node.is_nullable) || (is_unchanged && !node.has_rules()) {
+            return;
+        }
+        if !node.rules.is_empty() && !value.is_null() {
+            self.due.push(Due { node, value, old: old.filter(|old| !old.is_null()), path: path.clone(), is_unchanged });
+        }
+        if !is_unchanged {
+            self.form(node, value, path);
+            node.checks.iter().for_each(|check| self.check(check, value, old, path));
+        }
+        match value {
+            Value::Array(items) => self.items(node, items, old, path, is_unchanged),
+            Value::Object(members) => {
+                for (name, member) in members {
+                    if let Some(node) = node.member(name).filter(|_| self.wording == Wording::Custom || !is_unset(member)) {
+                        self.value(node, member, old.and_then(|old| old.get(name)), &below(path, name));
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn items(&mut self, node: &'a Node, items: &'a [Value], old: Option<&'a Value>, path: &Path, is_unchanged: bool) {
+        let before = old.and_then(Value::as_array).into_iter().flatten();
+        let before: BTreeMap<String, &Value> = before.map_while(|item| Some((node.identity(item)?.to_string(), item))).collect();
+        let mut seen = BTreeSet::new();
+        for (at, item) in items.iter().enumerate() {
+            let (path, mut old) = (path.index(at), is_unchanged.then_some(item));
+            if let Some(identity) = node.identity(item).filter(|_| !is_unchanged) {
+                let key = identity.to_string();
+                old = before.get(&key).copied();
+                match (seen.insert(key), &node.list, self.wording) {
+                    (true, ..) => {}
+                    (false, ListType::Map(keys), Wording::BuiltIn) => {
+                        self.problems.duplicate(&path.child(&keys[0]), item[&*keys[0]].clone())
+                    }
+                    (false, ..) => self.problems.duplicate(&path, identity),
+                }
+            }
+            if let Some(each) = &node.each {
+                self.value(each, item, old, &path);
+            }
+        }
+    }
+
+    /// Type, format, and what must be there although no check names it.
+    fn form(&mut self, node: &Node, value: &Value, path: &Path) {
+        let complaints = value.as_str().and_then(|text| formats::complaints(&node.format, text)).unwrap_or_default();
+        if self.wording == Wording::BuiltIn {
+            return self.problems.all_invalid(path, value.as_str(), complaints);
+        }
+        let found = type_of(value);
+        if !(node.kind.is_empty() || node.kind.contains(found) || (node.kind, found) == ("number", "integer")) {
+            return self.problems.type_invalid(path, found, format!("{path} in body must be of type {}: {found:?}", node.kind));
+        }
+        if !complaints.is_empty() {
+            self.problems.type_invalid(path, value.clone(), format!("{path} in body must be of type {}: {value}", node.format));
+        }
+        if node.format == "int32" && value.as_i64().is_some_and(|number| i32::try_from(number).is_err()) {
+            self.problems.invalid(&Path::root(), "", format!("Checked value must be of type integer with format int32 in {path}"));
+        }
+        for name in ["apiVersion", "kind"].into_iter().filter(|name| node.is_resource && value[name].as_str().is_none_or(str::is_empty)) {
+            self.problems.required(&path.child(name), "");
+        }
+        if value.is_object() && node.properties.iter().any(|(name, below)| below.default.is_some() && value.get(name).is_none()) {
+            self.problems.forbidden(path, "too many fields of the object are left to their defaults");
+        }
+    }
+
+    fn check(&mut self, check: &Check, value: &Value, old: Option<&Value>, path: &Path) {
+        let or_equal = |is_exclusive: &bool| if *is_exclusive { "" } else { " or equal to" };
+        match (check, value, value.as_f64()) {
+            (Check::Required(name), Value::Object(members), _)
+                if members.get(name).is_none_or(|member| self.wording == Wording::BuiltIn && is_unset(member)) =>
+            {
+                self.problems.required(&path.child(name), "");
+            }
+            (Check::Immutable(name), ..) if old.is_some_and(|old| old[name] != value[name]) => {
+                self.problems.invalid(&path.child(name), value[name].clone(), "field is immutable");
+            }
+            (Check::Enum(all), _, number) if !all.iter().any(|one| one == value || (number.is_some() && one.as_f64() == number)) => {
+                let all: Vec<String> = all.iter().map(|one| one.as_str().map_or_else(|| one.to_string(), str::to_owned)).collect();
+                self.problems.not_supported(path, value.clone(), &all.iter().map(String::as_str).collect::<Vec<_>>());
+            }
+            (Check::Pattern(pattern), Value::String(text), _) if !pattern::compile(pattern).is_ok_and(|regex| regex.is_match(text)) => {
+                self.should(path, value, &format!("match '{pattern}'"));
+            }
+            (Check::Minimum { limit, is_exclusive }, _, Some(number)) if number < *limit || (*is_exclusive && number <= *limit) => {
+                self.should(path, value, &format!("be greater than{} {limit}", or_equal(is_exclusive)));
+            }
+            (Check::Maximum { limit, is_exclusive }, _, Some(number)) if number > *limit || (*is_exclusive && number >= *limit) => {
+                self.should(path, value, &format!("be less than{} {limit}", or_equal(is_exclusive)));
+            }
+            (Check::MultipleOf(factor), _, Some(number)) if (number / factor - (number / factor).round()).abs() > 1e-9 => {
+                self.should(path, value, &format!("be a multiple of {factor}"));
+            }
+            (Check::AtLeast(kind, least), ..) if *kind == type_of(value) && size(value) < *least => match value {
+                Value::String(_) => self.should(path, value, &format!("be at least {least} chars long")),
+                Value::Array(_) => self.should(path, &size(value).into(), &format!("have at least {least} items")),
+                _ => self.should(path, &size(value).into(), &format!("have at least {least} properties")),
+            },
+            (Check::AtMost("string", most), Value::String(_), _) if size(value) > *most => self.problems.too_long(path, *most),
+            (Check::AtMost(kind, most), ..) if *kind == type_of(value) && size(value) > *most => {
+                self.problems.too_many(path, size(value), *most)
+            }
+            (Check::AllOf(nodes) | Check::AnyOf(nodes) | Check::OneOf(nodes), ..) => self.junction(check, nodes, value, path),
+            (Check::Not(node), ..) => self.junction(check, std::slice::from_ref(node), value, path),
+            (Check::Own(checker), ..) => checker(value, path, self.problems),
+            _ => {}
+        }
+    }
+
+    fn junction(&mut self, check: &Check, nodes: &[Node], value: &Value, path: &Path) {
+        let (mut valid, mut nearest) = (0, Problems::default());
+        for node in nodes {
+            let mut own = Problems::default();
+            node.check(value, None, path, self.wording, &mut own);
+            if own.is_empty() {
+                valid += 1;
+            } else if matches!(check, Check::AllOf(_)) {
+                self.problems.extend(own.0);
+            } else if nearest.is_empty() || own.0.len() < nearest.0.len() {
+                nearest = own;
+            }
+        }
+        let must = match (check, valid) {
+            (Check::AllOf(_), 0) => "validate all the schemas (allOf). None validated",
+            (Check::AllOf(_), _) if valid < nodes.len() => "validate all the schemas (allOf)",
+            (Check::AnyOf(_), 0) => "validate at least one schema (anyOf)",
+            (Check::OneOf(_), 0) => "validate one and only one schema (oneOf). Found none valid",
+            (Check::OneOf(_), 2..) => &format!("validate one and only one schema (oneOf). Found {valid} valid alternatives"),
+            (Check::Not(_), 1) => "not validate the schema (not)",
+            _ => return,
+        };
+        self.problems.invalid(&Path::root(), "", format!("{:?} must {must}", path.as_str()));
+        self.problems.extend(nearest.0.into_iter().filter(|_| valid == 0));
+    }
+
+    fn should(&mut self, path: &Path, value: &Value, what: &str) {
+        let why = if self.wording == Wording::Custom { format!("{path} in body should {what}") } else { format!("must {what}") };
+        self.problems.invalid(path, value.clone(), why);
+    }
+}

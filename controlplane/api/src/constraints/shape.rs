@@ -1,0 +1,110 @@
+//! The walks that change a value: what no node names goes, what is left out gets its default (`Spec:` Kubernetes "Extend the Kubernetes API with
+//! CustomResourceDefinitions", "Field pruning" and "Defaulting").
+
+use serde_json::Value;
+
+use super::{Node, below};
+use crate::problem::{Path, length};
+use crate::{decode, schema};
+
+const UNKNOWN_TOLD_MAX: usize = 100;
+/// Memory for the defaults of one object, of which three bytes of an empty item can take a map's first node. The check refuses what needs more.
+const DEFAULTS_BYTES_MAX: usize = 32 << 20;
+const MAP_BYTES: usize = 640;
+/// Memory of a value for each byte of its text, about.
+const GROWTH: usize = 16;
+
+/// What pruning has met.
+#[derive(Default)]
+pub(crate) struct Pruned {
+    pub unknown: Vec<String>,
+    /// Why a `metadata` is none.
+    pub error: Option<String>,
+}
+
+impl Node {
+    pub(crate) fn prune(&self, value: &mut Value) -> Pruned {
+        let mut pruned = Pruned::default();
+        self.prune_at(value, &Path::root(), false, &mut pruned);
+        pruned
+    }
+
+    fn prune_at(&self, value: &mut Value, path: &Path, list_keeps: bool, pruned: &mut Pruned) {
+        let keeps = self.keeps_unknown || list_keeps;
+        match (value, &self.each) {
+            (Value::Array(items), Some(each)) => {
+                items.iter_mut().enumerate().for_each(|(at, item)| each.prune_at(item, &path.index(at), keeps, pruned));
+            }
+            (Value::Object(members), _) => members.retain(|name, member| match (name.as_str(), self.member(name)) {
+                ("apiVersion" | "kind", _) if self.is_resource => true,
+                ("metadata", _) if self.is_resource => pruned.metadata(member, &path.child(name)),
+                (_, Some(node)) => {
+                    node.prune_at(member, &below(path, name), false, pruned);
+                    !member.is_null() || node.is_nullable || node.default.is_some()
+                }
+                (_, None) if keeps => true,
+                (_, None) => {
+                    pruned.tell(format!("unknown field {:?}", below(path, name).as_str()));
+                    false
+                }
+            }),
+            (number @ Value::Number(_), _) if number.is_f64() => {
+                // Go writes 2.0 as 2
+                if let Some(whole) = number.as_f64().and_then(|number| number.to_string().parse::<i64>().ok()) {
+                    *number = whole.into();
+                }
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn fill(&self, value: &mut Value) {
+        self.fill_within(value, &mut { DEFAULTS_BYTES_MAX });
+    }
+
+    fn fill_within(&self, value: &mut Value, room: &mut usize) {
+        if let Some(default) = self.default.as_ref().filter(|_| value.is_null() && !self.is_nullable).and_then(|_| self.paid_default(room))
+        {
+            *value = default;
+        }
+        match (value, &self.each) {
+            (Value::Array(items), Some(each)) => items.iter_mut().for_each(|item| each.fill_within(item, room)),
+            (Value::Object(members), _) => {
+                for (name, node) in &self.properties {
+                    if node.default.is_some() && !members.contains_key(name) {
+                        members.extend(node.paid_default(room).map(|default| (name.clone(), default)));
+                    }
+                }
+                for (name, member) in members {
+                    if let Some(node) = self.member(name) {
+                        node.fill_within(member, room);
+                    }
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn paid_default(&self, room: &mut usize) -> Option<Value> {
+        let default = self.default.as_ref().filter(|_| *room > 0)?;
+        *room = room.saturating_sub(MAP_BYTES + length(default) * GROWTH);
+        Some(default.clone())
+    }
+}
+
+impl Pruned {
+    fn tell(&mut self, text: String) {
+        if self.unknown.len() < UNKNOWN_TOLD_MAX {
+            self.unknown.push(text);
+        }
+    }
+
+    /// Whether it stays.
+    fn metadata(&mut self, metadata: &mut Value, path: &Path) -> bool {
+        let Some(schema) = schema::named("meta.v1.ObjectMeta").filter(|_| !metadata.is_null()) else { return false };
+        let mut unknown = Vec::new();
+        self.error = self.error.take().or(decode::typed(&schema, metadata, &mut unknown).err());
+        unknown.iter().for_each(|text| self.tell(text.replacen('"', &format!("\"{path}."), 1)));
+        true
+    }
+}

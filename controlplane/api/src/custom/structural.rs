@@ -1,0 +1,219 @@
+//! Problems of a definition's schema (`Spec:` Kubernetes "Specifying a structural schema"). Without `$ref` none is recursive.
+
+use serde_json::Value;
+
+use crate::cel::Expression;
+use crate::constraints::{Node, Wording};
+use crate::kinds::json::{count, flag, has, items, members, texts, word};
+use crate::problem::{Path, Problems};
+use crate::schema::{ListType, Type};
+use crate::{json_path, pattern};
+
+const LIST_TYPE: &str = "x-kubernetes-list-type";
+const KEYS: &str = "x-kubernetes-list-map-keys";
+const PRESERVE: &str = "x-kubernetes-preserve-unknown-fields";
+const EMBEDDED: &str = "x-kubernetes-embedded-resource";
+const RULES: &str = "x-kubernetes-validations";
+/// Every path below a field repeats its name.
+const NAME_BYTES_MAX: usize = 1024;
+
+pub(super) fn root(schema: &Value, node: &Node, path: &Path, problems: &mut Problems) {
+    if !matches!(word(schema, "type"), "" | "object") {
+        problems.invalid(&path.child("type"), schema["type"].clone(), "must be object at the root");
+    }
+    if has(schema, "additionalProperties") {
+        problems.forbidden(&path.child("additionalProperties"), "must not be used at the root");
+    }
+    if members(&schema["properties"]["metadata"], "properties").any(|(name, _)| name != "name" && name != "generateName") {
+        let why = "must not specify anything other than name and generateName, but metadata is implicitly specified";
+        problems.forbidden(&path.child("properties").key("metadata"), why);
+    }
+    walk(schema, node, path, "at the root", None, problems);
+}
+
+/// `unnamed` is a list above whose items cannot be told apart, so that nothing in them has an old value.
+fn walk(schema: &Value, node: &Node, path: &Path, level: &str, unnamed: Option<&Path>, problems: &mut Problems) {
+    keywords(schema, path, problems);
+    if !has(schema, "type") && node.kind.is_empty() && !node.keeps_unknown {
+        problems.required(&path.child("type"), format!("must not be empty {level}"));
+    }
+    if node.kind == "array" && !has(schema, "items") {
+        problems.required(&path.child("items"), "must be specified");
+    }
+    extensions(schema, node, path, problems);
+    list_keys(schema, node, path, problems);
+    rules(schema, node, path, unnamed, problems);
+    if let Some(default) = &node.default {
+        let (mut value, mut own) = (default.clone(), Problems::default());
+        if !node.prune(&mut value).unknown.is_empty() {
+            problems.invalid(&path.child("default"), default.clone(), "must not have unknown fields");
+        }
+        node.fill(&mut value);
+        node.check(&value, None, &path.child("default"), Wording::Custom, &mut own);
+        problems.extend(own.0);
+    }
+    for (name, below) in &node.properties {
+        if name.len() > NAME_BYTES_MAX {
+            return problems.too_long(&path.child("properties"), NAME_BYTES_MAX);
+        }
+        walk(&schema["properties"][name], below, &path.child("properties").key(name), "for specified object fields", unnamed, problems);
+    }
+    match &node.each {
+        Some(each) if schema["items"].is_object() => {
+            let unnamed = unnamed.or(Some(path).filter(|_| !matches!(node.list, ListType::Map(_))));
+            walk(&schema["items"], each, &path.child("items"), "for specified array items", unnamed, problems);
+        }
+        Some(each) if schema["additionalProperties"].is_object() => {
+            walk(
+                &schema["additionalProperties"],
+                each,
+                &path.child("additionalProperties"),
+                "for specified object fields",
+                unnamed,
+                problems,
+            );
+        }
+        _ => {}
+    }
+}
+
+/// What holds of every schema, also of one below `anyOf` and its like.
+fn keywords(schema: &Value, path: &Path, problems: &mut Problems) {
+    for (keyword, value) in schema.as_object().into_iter().flatten() {
+        let at = || path.child(keyword);
+        match keyword.as_str() {
+            "id" | "additionalItems" | "patternProperties" | "definitions" | "dependencies" | "$ref" => {
+                problems.forbidden(&at(), format!("{keyword} is not supported"))
+            }
+            "type" if !Node::TYPES.iter().any(|known| value == known) => problems.not_supported(&at(), value.clone(), &Node::TYPES),
+            "uniqueItems" => problems.forbidden(&at(), "uniqueItems cannot be set to true since the runtime complexity becomes quadratic"),
+            "items" if value.is_array() => problems.forbidden(&at(), "items must be a schema object and not an array"),
+            "additionalProperties" if *value != true && has(schema, "properties") => {
+                problems.forbidden(&at(), "additionalProperties and properties are mutual exclusive")
+            }
+            PRESERVE if *value == false => problems.invalid(&at(), false, "must be true or undefined"),
+            "pattern" => {
+                if let Err(why) = pattern::compile(word(schema, keyword)) {
+                    problems.invalid(&at(), value.clone(), format!("must be a valid regular expression, but isn't: {why}"));
+                }
+            }
+            // the one place where a junction may name types
+            "anyOf" if count(schema, keyword) == 2 && value[0]["type"] == "integer" && value[1]["type"] == "string" => {}
+            "allOf" | "anyOf" | "oneOf" => {
+                items(schema, keyword).enumerate().for_each(|(index, one)| nested(one, &at().index(index), problems))
+            }
+            "not" => nested(value, &at(), problems),
+            _ => {}
+        }
+    }
+}
+
+/// Below a junction a schema may only restrict values.
+fn nested(schema: &Value, path: &Path, problems: &mut Problems) {
+    keywords(schema, path, problems);
+    for (keyword, _) in schema.as_object().into_iter().flatten() {
+        let must = match keyword.as_str() {
+            "type" | "title" | "description" | KEYS | RULES => "empty",
+            "additionalProperties" | "default" | LIST_TYPE | "x-kubernetes-map-type" => "undefined",
+            "nullable" | PRESERVE | EMBEDDED | "x-kubernetes-int-or-string" => "false",
+            _ => continue,
+        };
+        problems.forbidden(&path.child(keyword), format!("must be {must} to be structural"));
+    }
+    for (name, below) in members(schema, "properties") {
+        nested(below, &path.child("properties").key(&name[..name.floor_char_boundary(NAME_BYTES_MAX)]), problems);
+    }
+    if let Some(each) = schema.get("items") {
+        nested(each, &path.child("items"), problems);
+    }
+}
+
+fn extensions(schema: &Value, node: &Node, path: &Path, problems: &mut Problems) {
+    let all: [(&str, &str, &[&str]); 3] = [
+        (LIST_TYPE, "array", &["atomic", "set", "map"]),
+        ("x-kubernetes-map-type", "object", &["atomic", "granular"]),
+        (EMBEDDED, "object", &[]),
+    ];
+    for (extension, kind, values) in all.into_iter().filter(|(extension, ..)| has(schema, extension)) {
+        if node.kind != kind {
+            problems.invalid(
+                &path.child("type"),
+                node.kind,
+                format!("must be {kind} if {extension} is {}", if values.is_empty() { "true" } else { "specified" }),
+            );
+        }
+        if let Some(value) = schema[extension].as_str().filter(|value| !values.contains(value)) {
+            problems.not_supported(&path.child(extension), value, values);
+        }
+    }
+    if flag(schema, EMBEDDED) && !node.keeps_unknown && node.properties.is_empty() {
+        problems.required(&path.child("properties"), format!("must not be empty if {EMBEDDED} is true without {PRESERVE}"));
+    }
+}
+
+fn list_keys(schema: &Value, node: &Node, path: &Path, problems: &mut Problems) {
+    let (ListType::Map(keys), Some(item)) = (&node.list, &node.each) else {
+        if has(schema, KEYS) {
+            problems.required(&path.child(LIST_TYPE), format!("must be map if {KEYS} is non-empty"));
+        }
+        return;
+    };
+    if keys.is_empty() {
+        problems.required(&path.child(KEYS), format!("must not be empty if {LIST_TYPE} is map"));
+    }
+    let required: std::collections::BTreeSet<&str> = texts(&schema["items"], "required").collect();
+    for key in keys {
+        let at = path.child("items.properties").key(key);
+        match item.properties.get(key.as_ref()) {
+            None => return problems.invalid(&path.child(KEYS), schema[KEYS].clone(), "entries must all be names of item properties"),
+            Some(field) if matches!(field.kind, "array" | "object") => {
+                problems.invalid(&at.child("type"), item.kind, format!("must be a scalar type if parent array's {LIST_TYPE} is map"));
+            }
+            Some(field) if field.default.is_none() && !required.contains(key.as_ref()) => {
+                problems.required(
+                    &at.child("default"),
+                    format!("this property is in {KEYS}, so it must have a default or be a required property"),
+                );
+            }
+            Some(_) => {}
+        }
+    }
+}
+
+fn rules(schema: &Value, node: &Node, path: &Path, unnamed: Option<&Path>, problems: &mut Problems) {
+    for (index, rule) in node.rules.iter().enumerate() {
+        let (at, source) = (path.child(RULES).index(index), rule.rule.source.as_str());
+        let declared = [("self", Some(node.typed())), ("oldSelf", Some(node.typed()).filter(|_| !rule.old_is_optional))];
+        match rule.rule.check(&declared) {
+            _ if source.is_empty() => problems.required(&at.child("rule"), "rule is not specified"),
+            Ok(Type::Bool | Type::Any) => {}
+            Ok(_) => problems.invalid(&at.child("rule"), source, "cel expression must evaluate to a bool"),
+            Err(why) => problems.invalid(&at.child("rule"), source, format!("compilation failed: {why}")),
+        }
+        if let Some(message @ Expression { source, .. }) = &rule.message_expression {
+            match message.check(&declared) {
+                Ok(Type::String | Type::Any) => {}
+                Ok(_) => problems.invalid(&at.child("messageExpression"), source.as_str(), "messageExpression must evaluate to a string"),
+                Err(why) => problems.invalid(
+                    &at.child("messageExpression"),
+                    source.as_str(),
+                    format!("messageExpression compilation failed: {why}"),
+                ),
+            }
+        }
+        if let Some(list) = unnamed.filter(|_| rule.is_transition) {
+            problems.invalid(
+                &at.child("rule"),
+                source,
+                format!("oldSelf cannot be used on the uncorrelatable portion of the schema within {list}"),
+            );
+        }
+        if json_path::fields(&rule.field_path).and_then(|names| names.iter().try_fold(node, |node, name| node.member(name))).is_none() {
+            problems.invalid(&at.child("fieldPath"), rule.field_path.as_str(), "must be a valid path");
+        }
+        const REASONS: [&str; 4] = ["FieldValueDuplicate", "FieldValueForbidden", "FieldValueInvalid", "FieldValueRequired"];
+        if let Some(reason) = schema[RULES][index]["reason"].as_str().filter(|reason| !REASONS.contains(reason)) {
+            problems.not_supported(&at.child("reason"), reason, &REASONS);
+        }
+    }
+}

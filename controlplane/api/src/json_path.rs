@@ -1,0 +1,104 @@
+//! The paths of a CustomResourceDefinition: fields, indexes, `*`, and filters by `==` and `!=`. Each visits a value once at most, which the rest of
+//! JSONPath would not.
+
+use serde_json::Value;
+
+enum Step<'a> {
+    Field(String),
+    Index(isize),
+    All,
+    Filter { fields: Vec<String>, is_equal: bool, to: &'a str },
+}
+
+const QUOTES: [char; 2] = ['"', '\''];
+
+/// The first value that a path leads to.
+pub(crate) fn first<'a>(path: &str, value: &'a Value) -> Option<&'a Value> {
+    follow(&parse(path)?, value)
+}
+
+/// The names in a path that has nothing else.
+pub(crate) fn fields(path: &str) -> Option<Vec<String>> {
+    parse(path)?.into_iter().map(|step| if let Step::Field(name) = step { Some(name) } else { None }).collect()
+}
+
+fn parse(mut rest: &str) -> Option<Vec<Step<'_>>> {
+    let mut steps = Vec::new();
+    while !rest.is_empty() {
+        if let Some(after) = rest.strip_prefix('.') {
+            let end = after.match_indices(['.', '[']).map(|(at, _)| at).find(|at| !after[..*at].ends_with('\\')).unwrap_or(after.len());
+            steps.push(if &after[..end] == "*" { Step::All } else { Step::Field(after[..end].replace('\\', "")) });
+            rest = &after[end..];
+        } else {
+            let (inside, after) = rest.strip_prefix('[')?.split_once(']')?;
+            steps.push(bracket(inside.trim())?);
+            rest = after;
+        }
+    }
+    Some(steps)
+}
+
+fn bracket(inside: &str) -> Option<Step<'_>> {
+    if let Some(filter) = inside.strip_prefix("?(") {
+        let (left, right) = filter.split_once("==").or_else(|| filter.split_once("!="))?;
+        let to = right.strip_suffix(')')?.trim().trim_matches(QUOTES);
+        return Some(Step::Filter { fields: fields(left.trim().strip_prefix('@')?)?, is_equal: filter.contains("=="), to });
+    }
+    Some(match inside.split(':').next()? {
+        _ if inside.starts_with(QUOTES) => Step::Field(inside.trim_matches(QUOTES).replace('\\', "")),
+        "*" | "" => Step::All,
+        from => Step::Index(from.parse().ok()?),
+    })
+}
+
+fn follow<'a>(steps: &[Step<'_>], value: &'a Value) -> Option<&'a Value> {
+    let Some((step, rest)) = steps.split_first() else { return Some(value) };
+    match (step, value) {
+        (Step::Field(name), _) => follow(rest, value.get(name)?),
+        (Step::Index(at), Value::Array(items)) => {
+            follow(rest, items.get(usize::try_from(*at).ok().or(items.len().checked_add_signed(*at))?)?)
+        }
+        (Step::All, Value::Array(items)) => items.iter().find_map(|item| follow(rest, item)),
+        (Step::All, Value::Object(members)) => members.values().find_map(|member| follow(rest, member)),
+        (Step::Filter { fields, is_equal, to }, Value::Array(items)) => {
+            let passes = |item: &&Value| {
+                fields.iter().try_fold(*item, |value, name| value.get(name)).is_some_and(|found| (text(found) == *to) == *is_equal)
+            };
+            items.iter().filter(passes).find_map(|item| follow(rest, item))
+        }
+        _ => None,
+    }
+}
+
+/// Texts bare, nothing for null, the rest as JSON.
+pub(crate) fn text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_of_columns_lead_to_their_first_value_and_no_part_of_one_panics() {
+        let value = serde_json::json!({"a.é": 1, "list": [{"type": "A", "n": 2}, {"type": "B", "n": 3}]});
+        for (path, found) in [
+            (r".a\.é", Some(1)),
+            ("['a.é']", Some(1)),
+            (".list[*].n", Some(2)),
+            (".list[-1:].n", Some(3)),
+            (r#".list[?(@.type == "B")].n"#, Some(3)),
+            (".list[?(@.type!='B')].n", Some(2)),
+            (".list[-3].n", None),
+        ] {
+            assert_eq!(first(path, &value).and_then(Value::as_i64), found, "{path}");
+            for (at, _) in path.char_indices() {
+                assert!(first(&path[..at], &value).is_none_or(|found| !found.is_number()), "{}", &path[..at]);
+            }
+        }
+    }
+}

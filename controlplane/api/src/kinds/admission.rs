@@ -1,0 +1,180 @@
+//! Webhook configurations, admission policies and their bindings as objects. What they do is in [`crate::admission`].
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::age::age;
+use super::extensions::CATEGORIES;
+use super::json::{at, count, has, items, number, selector_text, texts, word};
+use super::row::{SELECTOR, STATUS, cells, cluster};
+use crate::cel::Expression;
+use crate::formats::Url;
+use crate::kind::Kind;
+use crate::problem::{Path, Problems};
+use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules};
+use crate::schema::Type;
+
+pub(super) fn rows() -> Vec<Kind> {
+    let row = |kind, rules| Kind { categories: CATEGORIES, ..cluster("admissionregistration.k8s.io/v1", kind, rules) };
+    vec![
+        row("MutatingWebhookConfiguration", WEBHOOKS),
+        row("ValidatingWebhookConfiguration", WEBHOOKS),
+        row("MutatingAdmissionPolicy", MUTATING),
+        Kind { subresources: STATUS, ..row("ValidatingAdmissionPolicy", VALIDATING) },
+        row("MutatingAdmissionPolicyBinding", BINDING),
+        row("ValidatingAdmissionPolicyBinding", BINDING),
+    ]
+}
+
+const COMMON: Rules = Rules {
+    parts: Some(&[
+        SELECTOR,
+        ("admissionregistration.v1.MutatingWebhook", webhook),
+        ("admissionregistration.v1.ValidatingWebhook", webhook),
+        ("admissionregistration.v1.WebhookClientConfig", client_config),
+        ("admissionregistration.v1.MutatingAdmissionPolicySpec", mutating_policy),
+        ("admissionregistration.v1.ValidatingAdmissionPolicySpec", validating_policy),
+        ("admissionregistration.v1.ParamRef", param_reference),
+    ]),
+    unconditional_update: false,
+    ..Rules::PLAIN.counted()
+};
+const WEBHOOKS: Rules = Rules {
+    columns: &[NAME_COLUMN, Column::new("Webhooks", "integer", ""), AGE_COLUMN],
+    cells: |object, now| cells![object, count(object, "webhooks"), age(object, now)],
+    ..COMMON
+};
+const MUTATING: Rules = Rules {
+    columns: &[NAME_COLUMN, Column::new("Mutations", "integer", ""), Column::text("ParamKind"), AGE_COLUMN],
+    cells: policy_cells,
+    ..COMMON
+};
+const VALIDATING: Rules =
+    Rules { columns: &[NAME_COLUMN, Column::new("Validations", "integer", ""), Column::text("ParamKind"), AGE_COLUMN], ..MUTATING };
+const BINDING: Rules = Rules {
+    columns: &[NAME_COLUMN, Column::text("PolicyName"), Column::text("ParamRef"), AGE_COLUMN],
+    cells: |binding, now| {
+        let reference = binding["spec"].get("paramRef").map(|to| match to["name"].as_str() {
+            Some(name) => format!("{}/{name}", to["namespace"].as_str().unwrap_or("*")),
+            None => selector_text(&to["selector"]),
+        });
+        cells![binding, at(binding, "/spec/policyName"), reference.as_deref().unwrap_or("<unset>"), age(binding, now)]
+    },
+    ..COMMON
+};
+
+fn policy_cells(policy: &Value, now: Timestamp) -> Vec<Value> {
+    let spec = &policy["spec"];
+    let kind = spec.get("paramKind").map(|kind| format!("{}/{}", word(kind, "apiVersion"), word(kind, "kind")));
+    cells![policy, count(spec, "mutations") + count(spec, "validations"), kind.as_deref().unwrap_or("<unset>"), age(policy, now)]
+}
+
+fn webhook(hook: &Value, path: &Path, problems: &mut Problems) {
+    let name = word(hook, "name");
+    if !name.is_empty() && name.split('.').count() < 3 {
+        problems.invalid(&path.child("name"), name, "should be a domain with at least three segments separated by dots");
+    }
+    if word(hook, "sideEffects").is_empty() {
+        problems.required(&path.child("sideEffects"), "must specify one of None, NoneOnDryRun");
+    }
+    if !(1..=30).contains(&number(hook, "timeoutSeconds")) {
+        problems.invalid(
+            &path.child("timeoutSeconds"),
+            number(hook, "timeoutSeconds"),
+            "the timeout value must be between 1 and 30 seconds",
+        );
+    }
+    review_versions(hook, "admissionReviewVersions", path, problems);
+    expressions(hook, &["object", "oldObject", "request", "authorizer"], path, problems);
+}
+
+pub(crate) fn review_versions(hook: &Value, field: &str, path: &Path, problems: &mut Problems) {
+    if count(hook, field) == 0 {
+        problems.required(&path.child(field), "must specify one of v1, v1beta1");
+    } else if !texts(hook, field).any(|version| matches!(version, "v1" | "v1beta1")) {
+        problems.invalid(&path.child(field), hook[field].clone(), "must include at least one of v1, v1beta1");
+    }
+}
+
+pub(crate) fn client_config(config: &Value, path: &Path, problems: &mut Problems) {
+    if has(config, "url") == has(config, "service") {
+        return problems.required(path, "exactly one of url or service is required");
+    }
+    let Some(text) = config["url"].as_str() else { return };
+    let (part, why) = match Url::parse(text) {
+        None => (text, "url must be a valid URL; desired format: https://host[/path]"),
+        Some(url) if url.scheme != "https" => (url.scheme, "'https' is the only allowed URL scheme; desired format: https://host[/path]"),
+        Some(url) if url.host.is_empty() => (url.host, "host must be specified; desired format: https://host[/path]"),
+        Some(url) if !url.user.is_empty() => (url.user, "user information is not permitted in the URL"),
+        Some(url) if !url.fragment.is_empty() => (url.fragment, "fragments are not permitted in the URL"),
+        Some(url) if !url.query.is_empty() => (url.query, "query parameters are not permitted in the URL"),
+        Some(_) => return,
+    };
+    problems.invalid(&path.child("url"), part, why);
+}
+
+fn validating_policy(spec: &Value, path: &Path, problems: &mut Problems) {
+    if !has(spec, "validations") && !has(spec, "auditAnnotations") {
+        for field in ["validations", "auditAnnotations"] {
+            problems.required(&path.child(field), "validations or auditAnnotations must contain at least one item");
+        }
+    }
+    policy(spec, path, problems);
+}
+
+fn mutating_policy(spec: &Value, path: &Path, problems: &mut Problems) {
+    if !has(spec, "mutations") {
+        problems.required(&path.child("mutations"), "mutations must contain at least one item");
+    }
+    for (index, mutation) in items(spec, "mutations").enumerate() {
+        for (kind, field) in [("JSONPatch", "jsonPatch"), ("ApplyConfiguration", "applyConfiguration")] {
+            if mutation["patchType"] == kind && word(&mutation[field], "expression").is_empty() {
+                problems
+                    .required(&path.child("mutations").index(index).child(field), format!("must be specified when patchType is {kind}"));
+            }
+        }
+    }
+    policy(spec, path, problems);
+}
+
+fn policy(spec: &Value, path: &Path, problems: &mut Problems) {
+    if has(spec, "matchConstraints") && !has(&spec["matchConstraints"], "resourceRules") {
+        problems.required(&path.child("matchConstraints.resourceRules"), "");
+    }
+    let names = ["params", "object", "oldObject", "request", "authorizer", "namespaceObject", "variables"];
+    expressions(spec, &names[usize::from(!has(spec, "paramKind"))..], path, problems);
+}
+
+/// Every expression of a webhook or a policy compiles with these names.
+fn expressions(holder: &Value, names: &[&str], path: &Path, problems: &mut Problems) {
+    let declared: Vec<_> = names.iter().map(|name| (*name, None)).collect();
+    for (list, field, is_condition) in [
+        ("matchConditions", "expression", true),
+        ("variables", "expression", false),
+        ("validations", "expression", true),
+        ("validations", "messageExpression", false),
+        ("auditAnnotations", "valueExpression", false),
+        ("mutations", "jsonPatch.expression", false),
+        ("mutations", "applyConfiguration.expression", false),
+    ] {
+        for (index, item) in items(holder, list).enumerate() {
+            let Some(source) = field.split('.').fold(item, |value, name| &value[name]).as_str() else { continue };
+            let at = path.child(list).index(index).child(field);
+            match Expression::from(source.to_owned()).check(&declared) {
+                _ if source.trim().is_empty() => problems.required(&at, "expression is not specified"),
+                Ok(Type::String) if is_condition => problems.invalid(&at, source, "must evaluate to bool but got string"),
+                Ok(Type::Int64) if is_condition => problems.invalid(&at, source, "must evaluate to bool but got int"),
+                Ok(_) => {}
+                Err(why) => problems.invalid(&at, source, format!("compilation failed: {why}")),
+            }
+        }
+    }
+}
+
+fn param_reference(reference: &Value, path: &Path, problems: &mut Problems) {
+    match (has(reference, "name"), has(reference, "selector")) {
+        (true, true) => problems.forbidden(&path.child("name"), "name and selector are mutually exclusive"),
+        (false, false) => problems.required(path, "one of name or selector must be specified"),
+        _ => {}
+    }
+}

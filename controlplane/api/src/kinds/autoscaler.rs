@@ -1,0 +1,144 @@
+//! HorizontalPodAutoscaler: stored as v2, and shown as v1 too.
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use super::age::age;
+use super::json::{at, fill, has, inner, items, made, number, or, push, set, unset, word};
+use super::row::{STATUS, cells, namespaced, shown};
+use crate::kind::Kind;
+use crate::problem::{Path, Problems};
+use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules};
+
+/// Begins the annotations in which v1 carries what it has no field for, in the form of v2.
+const CARRIED: &str = "autoscaling.trierarch.io/";
+const ONLY_IN_V2: [(&str, &str); 4] = [("spec", "metrics"), ("spec", "behavior"), ("status", "currentMetrics"), ("status", "conditions")];
+
+pub(super) fn rows() -> Vec<Kind> {
+    let v2 = Kind {
+        short_names: &["hpa"],
+        categories: &["all"],
+        subresources: STATUS,
+        ..namespaced("autoscaling/v2", "HorizontalPodAutoscaler", RULES)
+    };
+    vec![Kind { version: "v1".into(), stored_as: Some(v2.storage()), ..v2.clone() }, v2]
+}
+
+const RULES: Rules = Rules {
+    default: |object| {
+        let Some(behavior) = inner(made(object, "spec"), "behavior") else { return };
+        let policy = |kind: &str, value: i64| json!({"type": kind, "value": value, "periodSeconds": 15});
+        fill(made(behavior, "scaleUp"), "stabilizationWindowSeconds", 0);
+        fill(made(behavior, "scaleUp"), "policies", [policy("Pods", 4), policy("Percent", 100)]);
+        fill(made(behavior, "scaleDown"), "policies", [policy("Percent", 100)]);
+    },
+    parts: Some(&[("autoscaling.v2.HorizontalPodAutoscalerSpec", spec)]),
+    columns: &[
+        NAME_COLUMN,
+        Column::text("Reference"),
+        Column::text("Targets"),
+        Column::text("MinPods"),
+        Column::text("MaxPods"),
+        Column::text("Replicas"),
+        AGE_COLUMN,
+    ],
+    cells: table_cells,
+    ..Rules::INERT.counted()
+};
+
+/// The field that a metric's type names.
+fn source(metric: &Value) -> String {
+    let (first, rest) = word(metric, "type").split_at_checked(1).unwrap_or_default();
+    first.to_lowercase() + rest
+}
+
+fn spec(spec: &Value, path: &Path, problems: &mut Problems) {
+    if number(spec, "maxReplicas") < number(spec, "minReplicas") {
+        problems.invalid(&path.child("maxReplicas"), number(spec, "maxReplicas"), "must be greater than or equal to `minReplicas`");
+    }
+    for (index, metric) in items(spec, "metrics").enumerate().filter(|(_, metric)| !has(metric, &source(metric))) {
+        problems
+            .required(&path.child("metrics").index(index).child(&source(metric)), "must populate information for the given metric source");
+    }
+}
+
+fn table_cells(object: &Value, now: Timestamp) -> Vec<Value> {
+    let mut object = object.clone();
+    if object["apiVersion"] == "autoscaling/v1" {
+        convert("v2", &mut object);
+    }
+    let amount = |of: &Value| match of["averageUtilization"].as_i64() {
+        Some(percent) => format!("{percent}%"),
+        None => or(word(of, "averageValue"), or(word(of, "value"), "<unknown>")).to_owned(),
+    };
+    let (spec, status) = (&object["spec"], &object["status"]);
+    let target = |(index, metric): (usize, &Value)| {
+        let (wanted, seen) = (&metric[source(metric)], &status["currentMetrics"][index][source(metric)]);
+        format!(
+            "{}{}/{}",
+            wanted["name"].as_str().map(|name| format!("{name}: ")).unwrap_or_default(),
+            amount(&seen["current"]),
+            amount(&wanted["target"])
+        )
+    };
+    let targets = items(spec, "metrics").enumerate().map(target).collect::<Vec<_>>().join(", ");
+    let reference = format!("{}/{}", at(spec, "/scaleTargetRef/kind"), at(spec, "/scaleTargetRef/name"));
+    cells![
+        &object,
+        reference,
+        targets,
+        shown(&spec["minReplicas"], "<unset>"),
+        number(spec, "maxReplicas"),
+        number(status, "currentReplicas"),
+        age(&object, now)
+    ]
+}
+
+/// Rewrites an object of the other version into this one, and loses nothing.
+pub fn convert(version: &str, object: &mut Value) {
+    set(object, "apiVersion", format!("autoscaling/{version}"));
+    if version == "v1" { to_v1(object) } else { to_v2(object) }
+}
+
+fn cpu(metric: &Value, which: &str) -> Option<i64> {
+    metric["resource"][which]["averageUtilization"].as_i64().filter(|_| metric["resource"]["name"] == "cpu")
+}
+
+fn to_v1(object: &mut Value) {
+    let spec = made(object, "spec");
+    let found = items(spec, "metrics").enumerate().find_map(|(index, metric)| Some((index, cpu(metric, "target")?)));
+    if let (Some((index, percent)), Some(Value::Array(metrics))) = (found, spec.get_mut("metrics")) {
+        metrics.remove(index);
+        set(spec, "targetCPUUtilizationPercentage", percent);
+    }
+    let status = made(object, "status");
+    fill(status, "currentReplicas", 0);
+    let found = items(status, "currentMetrics").find_map(|metric| cpu(metric, "current"));
+    if let Some(percent) = found {
+        set(status, "currentCPUUtilizationPercentage", percent);
+    }
+    for (part, field) in ONLY_IN_V2 {
+        if let Some(value) = unset(made(object, part), field).filter(|value| !value.is_null() && *value != json!([])) {
+            set(made(made(object, "metadata"), "annotations"), &format!("{CARRIED}{field}"), value.to_string());
+        }
+    }
+}
+
+fn to_v2(object: &mut Value) {
+    let mut carried = json!({});
+    for (part, field) in ONLY_IN_V2 {
+        let text = inner(made(object, "metadata"), "annotations").and_then(|all| unset(all, &format!("{CARRIED}{field}")));
+        carried[part][field] = text.and_then(|text| crate::decode::parse(text.as_str()?.as_bytes()).ok()).unwrap_or_default().0;
+    }
+    // clients write these annotations: what is not of v2's types is dropped
+    if let Ok(mut carried) = crate::decode::named("autoscaling.v2.HorizontalPodAutoscaler", carried.to_string().as_bytes()) {
+        for (part, field) in ONLY_IN_V2 {
+            crate::rules::copy_field(made(object, part), made(&mut carried, part), field);
+        }
+    }
+    unset(made(object, "status"), "currentCPUUtilizationPercentage");
+    if let Some(percent) = unset(made(object, "spec"), "targetCPUUtilizationPercentage") {
+        let resource = json!({"name": "cpu", "target": {"type": "Utilization", "averageUtilization": percent}});
+        push(made(object, "spec"), "metrics", json!({"type": "Resource", "resource": resource}));
+    }
+}

@@ -1,0 +1,164 @@
+//! Job and CronJob.
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::age::{age, since};
+use super::json::{at, container_cells, count, fill, flag, has, made, number, or, selector_text, word};
+use super::row::{CONTAINERS_COLUMN, IMAGES_COLUMN, SELECTOR, SELECTOR_COLUMN, STATUS, cells, first_true, namespaced};
+use super::{pod_warnings, workload};
+use crate::kind::Kind;
+use crate::problem::{Path, Problems};
+use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, RequestFacts, Rules, drop_status};
+use crate::selector::LabelSelector;
+
+pub(super) fn rows() -> Vec<Kind> {
+    vec![
+        Kind { categories: &["all"], subresources: STATUS, ..namespaced("batch/v1", "Job", JOB) },
+        Kind { short_names: &["cj"], categories: &["all"], subresources: STATUS, ..namespaced("batch/v1", "CronJob", CRON_JOB) },
+    ]
+}
+
+const JOB: Rules = Rules {
+    default: default_job,
+    prepare_create: generate_selector,
+    parts: Some(&[SELECTOR, ("batch.v1.JobSpec", job_spec), ("batch.v1.Job", selects_its_pods)]),
+    validate_update: |new, old, problems| {
+        let template = Some("template").filter(|_| !flag(&old["spec"], "suspend"));
+        let completions = Some("completions").filter(|_| old["spec"]["completionMode"] != "Indexed");
+        let fixed = ["selector", "completionMode", "podFailurePolicy", "backoffLimitPerIndex", "managedBy", "successPolicy"];
+        for field in fixed.into_iter().chain(template).chain(completions).filter(|field| new["spec"][field] != old["spec"][field]) {
+            problems.invalid(&Path::new("spec").child(field), new["spec"][field].clone(), "field is immutable");
+        }
+    },
+    warnings: pod_warnings::of_template,
+    own_fields: true,
+    field: |job, name| (name == "status.successful").then(|| number(&job["status"], "succeeded").to_string()),
+    columns: &[
+        NAME_COLUMN,
+        Column::text("Status"),
+        Column::text("Completions"),
+        Column::text("Duration"),
+        AGE_COLUMN,
+        CONTAINERS_COLUMN,
+        IMAGES_COLUMN,
+        SELECTOR_COLUMN,
+    ],
+    cells: job_cells,
+    ..Rules::INERT.counted()
+};
+
+const CRON_JOB: Rules = Rules {
+    default: |object| workload::default_template(made(made(made(object, "spec"), "jobTemplate"), "spec")),
+    parts: Some(&[("batch.v1.JobSpec", job_spec), ("batch.v1.CronJob", cron_job)]),
+    warnings: pod_warnings::of_template,
+    columns: &[
+        NAME_COLUMN,
+        Column::text("Schedule"),
+        Column::text("Timezone"),
+        Column::new("Suspend", "boolean", ""),
+        Column::new("Active", "integer", "How many of its jobs run."),
+        Column::text("Last Schedule"),
+        AGE_COLUMN,
+        CONTAINERS_COLUMN,
+        IMAGES_COLUMN,
+        SELECTOR_COLUMN,
+    ],
+    cells: |object, now| {
+        let (spec, status) = (&object["spec"], &object["status"]);
+        let [containers, images] = container_cells(&spec["jobTemplate"]["spec"]["template"]["spec"]);
+        let last = status["lastScheduleTime"].as_str().map_or_else(|| "<none>".to_owned(), |time| since(time, now));
+        let (zone, suspend) = (or(word(spec, "timeZone"), "<none>"), if flag(spec, "suspend") { "True" } else { "False" });
+        cells![object, word(spec, "schedule"), zone, suspend, count(status, "active"), last, age(object, now), containers, images, "<none>"]
+    },
+    ..Rules::INERT.counted()
+};
+
+/// Not in the facts, since a CronJob's template has the same type and none of these.
+fn default_job(job: &mut Value) {
+    let spec = made(job, "spec");
+    if !has(spec, "parallelism") {
+        fill(spec, "completions", 1);
+    }
+    fill(spec, "parallelism", 1);
+    fill(spec, "backoffLimit", if has(spec, "backoffLimitPerIndex") { i32::MAX } else { 6 });
+    fill(spec, "podReplacementPolicy", if has(spec, "podFailurePolicy") { "Failed" } else { "TerminatingOrFailed" });
+    fill(spec, "completionMode", "NonIndexed");
+    fill(spec, "suspend", false);
+    fill(spec, "manualSelector", false);
+    workload::default_template(spec);
+}
+
+fn generate_selector(job: &mut Value, facts: &RequestFacts) {
+    drop_status(job, facts);
+    let [name, uid] = ["name", "uid"].map(|field| word(&job["metadata"], field).to_owned());
+    let spec = made(job, "spec");
+    if !flag(spec, "manualSelector") {
+        fill(made(made(spec, "selector"), "matchLabels"), "batch.kubernetes.io/controller-uid", uid.as_str());
+        let labels = made(made(made(spec, "template"), "metadata"), "labels");
+        for (key, value) in [("job-name", name.as_str()), ("controller-uid", &uid)] {
+            fill(labels, key, value);
+            fill(labels, &format!("batch.kubernetes.io/{key}"), value);
+        }
+    }
+    let labels = spec["template"]["metadata"]["labels"].clone();
+    fill(made(job, "metadata"), "labels", labels);
+}
+
+fn selects_its_pods(job: &Value, _: &Path, problems: &mut Problems) {
+    let (selector, labels) = (&job["spec"]["selector"], &job["spec"]["template"]["metadata"]["labels"]);
+    if selector.is_null() {
+        problems.required(&Path::new("spec.selector"), "");
+    } else if LabelSelector::from_json(selector).is_ok_and(|selector| !selector.matches_json(labels)) {
+        problems.invalid(&Path::new("spec.template.metadata.labels"), labels.clone(), workload::OTHER_LABELS);
+    }
+}
+
+fn job_spec(spec: &Value, path: &Path, problems: &mut Problems) {
+    workload::template_alone(&spec["template"], &path.child("template"), problems);
+    if at(spec, "/template/spec/restartPolicy") == "Always" {
+        problems.required(&path.child("template.spec.restartPolicy"), r#"valid values: "OnFailure", "Never""#);
+    }
+    if spec["completionMode"] == "Indexed" && !has(spec, "completions") {
+        problems.required(&path.child("completions"), "when completion mode is Indexed");
+    }
+}
+
+fn cron_job(object: &Value, _: &Path, problems: &mut Problems) {
+    let (name, schedule) = (at(object, "/metadata/name"), at(object, "/spec/schedule"));
+    // its jobs add eleven to it, and their names are labels
+    if name.len() > 52 {
+        problems.invalid(&Path::new("metadata.name"), name, "must be no more than 52 characters");
+    }
+    let fields: Vec<&str> = schedule.split_whitespace().collect();
+    if !schedule.is_empty() && !schedule.starts_with('@') && fields.len() != 5 {
+        problems.invalid(
+            &Path::new("spec.schedule"),
+            schedule,
+            format!("expected exactly 5 fields, found {}: [{}]", fields.len(), fields.join(" ")),
+        );
+    }
+}
+
+fn job_cells(job: &Value, now: Timestamp) -> Vec<Value> {
+    let (spec, status) = (&job["spec"], &job["status"]);
+    let wanted = match (spec["completions"].as_i64(), number(spec, "parallelism")) {
+        (None, parallelism @ 2..) => format!("1 of {parallelism}"),
+        (completions, _) => completions.unwrap_or(1).to_string(),
+    };
+    let state = first_true(job, &["Complete", "Failed"]).or(has(&job["metadata"], "deletionTimestamp").then_some("Terminating"));
+    let state = state.or(first_true(job, &["Suspended", "FailureTarget", "SuccessCriteriaMet"])).unwrap_or("Running");
+    let duration =
+        status["startTime"].as_str().map(|start| since(start, word(status, "completionTime").parse().unwrap_or(now))).unwrap_or_default();
+    let [containers, images] = container_cells(&spec["template"]["spec"]);
+    cells![
+        job,
+        state,
+        format!("{}/{wanted}", number(status, "succeeded")),
+        duration,
+        age(job, now),
+        containers,
+        images,
+        selector_text(&spec["selector"])
+    ]
+}

@@ -1,0 +1,121 @@
+//! CustomResourceDefinition and APIService. What a definition means is in [`crate::custom`].
+
+use jiff::Timestamp;
+use serde_json::Value;
+
+use super::age::age;
+use super::json::{at, fill, flag, items, made, texts, word};
+use super::row::{CREATED_COLUMN, STATUS, cells, cluster, first_true, joined};
+use crate::custom::{status, validate};
+use crate::kind::Kind;
+use crate::problem::{Path, Problems};
+use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, Rules, count_generation, drop_status};
+
+pub(super) const CATEGORIES: &[&str] = &["api-extensions"];
+
+pub(super) fn rows() -> Vec<Kind> {
+    vec![
+        Kind {
+            short_names: &["crd", "crds"],
+            categories: CATEGORIES,
+            subresources: STATUS,
+            ..cluster("apiextensions.k8s.io/v1", "CustomResourceDefinition", DEFINITION)
+        },
+        Kind { categories: CATEGORIES, subresources: STATUS, ..cluster("apiregistration.k8s.io/v1", "APIService", API_SERVICE) },
+    ]
+}
+
+const DEFINITION: Rules = Rules {
+    default: |definition| {
+        let names = made(made(definition, "spec"), "names");
+        if let Some(kind) = names["kind"].as_str().filter(|kind| !kind.is_empty()).map(str::to_owned) {
+            fill(names, "singular", kind.to_lowercase());
+            fill(names, "listKind", kind + "List");
+        }
+    },
+    prepare_create: |definition, facts| {
+        drop_status(definition, facts);
+        status::note_stored_version(definition);
+    },
+    prepare_update: |new, old, facts| {
+        count_generation(new, old, facts);
+        status::note_stored_version(new);
+    },
+    parts: Some(&[
+        ("apiextensions.v1.CustomResourceDefinition", |definition, _, problems| validate::definition(definition, problems)),
+        ("apiextensions.v1.CustomResourceDefinitionSpec", validate::spec),
+        ("apiextensions.v1.CustomResourceDefinitionNames", validate::kind_names),
+        ("apiextensions.v1.CustomResourceSubresourceScale", validate::scale),
+        ("apiextensions.v1.CustomResourceConversion", validate::conversion),
+    ]),
+    validate_update: |new, old, problems| {
+        let [kind, before] = [new, old].map(|definition| at(definition, "/spec/names/kind"));
+        if kind != before && first_true(old, &["Established"]).is_some() {
+            problems.invalid(&Path::new("spec.names.kind"), kind, "field is immutable");
+        }
+    },
+    has_generation: true,
+    unconditional_update: false,
+    columns: &[
+        NAME_COLUMN,
+        Column::text("Scope"),
+        Column::text("Versions"),
+        CREATED_COLUMN,
+        Column::wide("Group", "string", ""),
+        Column::wide("Kind", "string", ""),
+        Column::wide("ShortNames", "string", ""),
+        Column::wide("Established", "boolean", ""),
+    ],
+    cells: definition_cells,
+    ..Rules::PLAIN
+};
+
+const API_SERVICE: Rules = Rules {
+    parts: Some(&[]),
+    validate_create: named_after_its_version,
+    validate_update: |new, old, problems| {
+        if new["spec"] != old["spec"] {
+            named_after_its_version(new, problems);
+        }
+    },
+    name: NameRule::PathSegment,
+    unconditional_update: false,
+    columns: &[NAME_COLUMN, Column::text("Service"), Column::text("Available"), AGE_COLUMN],
+    cells: |object, now| {
+        let service = object["spec"].get("service").map(|service| format!("{}/{}", word(service, "namespace"), word(service, "name")));
+        let available =
+            items(&object["status"], "conditions").find(|condition| condition["type"] == "Available").map(|condition| {
+                match word(condition, "status") {
+                    "True" => "True".to_owned(),
+                    other => format!("{other} ({})", word(condition, "reason")),
+                }
+            });
+        cells![object, service.as_deref().unwrap_or("Local"), available.as_deref().unwrap_or("Unknown"), age(object, now)]
+    },
+    ..Rules::PLAIN
+};
+
+fn named_after_its_version(service: &Value, problems: &mut Problems) {
+    let (name, wanted) = (at(service, "/metadata/name"), format!("{}.{}", at(service, "/spec/version"), at(service, "/spec/group")));
+    if name != wanted {
+        problems.invalid(&Path::new("metadata.name"), name, format!("must be `spec.version+\".\"+spec.group`: {wanted:?}"));
+    }
+}
+
+fn definition_cells(definition: &Value, _: Timestamp) -> Vec<Value> {
+    let spec = &definition["spec"];
+    let served = items(spec, "versions").filter(|version| flag(version, "served"));
+    let mut versions: Vec<String> =
+        served.map(|version| word(version, "name").to_owned() + if flag(version, "storage") { "(storage)" } else { "" }).collect();
+    versions.sort();
+    cells![
+        definition,
+        word(spec, "scope"),
+        versions.join(","),
+        at(definition, "/metadata/creationTimestamp"),
+        word(spec, "group"),
+        at(spec, "/names/kind"),
+        joined(texts(&spec["names"], "shortNames"), ""),
+        first_true(definition, &["Established"]).is_some()
+    ]
+}

@@ -1,0 +1,127 @@
+//! The kinds of `networking.k8s.io`.
+
+use serde_json::Value;
+
+use super::age::age;
+use super::json::{at, count, fill, has, items, made, number, or, selector_text, texts, word};
+use super::row::{SELECTOR, STATUS, as_default, cells, cluster, joined, namespaced};
+use crate::kind::Kind;
+use crate::problem::{Path, Problems};
+use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, Rules};
+
+const VERSION: &str = "networking.k8s.io/v1";
+pub(crate) const DEFAULT_CLASS: &str = "ingressclass.kubernetes.io/is-default-class";
+
+pub(super) fn rows() -> Vec<Kind> {
+    vec![
+        Kind { short_names: &["ing"], subresources: STATUS, ..namespaced(VERSION, "Ingress", INGRESS) },
+        cluster(VERSION, "IngressClass", CLASS),
+        Kind { short_names: &["netpol"], ..namespaced(VERSION, "NetworkPolicy", POLICY) },
+        Kind { short_names: &["ip"], ..cluster(VERSION, "IPAddress", ADDRESS) },
+        Kind { subresources: STATUS, ..cluster(VERSION, "ServiceCIDR", SERVICE_CIDR) },
+    ]
+}
+
+const INGRESS: Rules = Rules {
+    parts: Some(&[
+        ("networking.v1.IngressSpec", ingress_spec),
+        ("networking.v1.HTTPIngressPath", ingress_path),
+        ("networking.v1.IngressBackend", backend),
+    ]),
+    columns: &[NAME_COLUMN, Column::text("Class"), Column::text("Hosts"), Column::text("Address"), Column::text("Ports"), AGE_COLUMN],
+    cells: |ingress, now| {
+        let spec = &ingress["spec"];
+        let hosts = joined(items(spec, "rules").filter_map(|rule| rule["host"].as_str()), "*");
+        let addresses =
+            joined(items(&ingress["status"]["loadBalancer"], "ingress").map(|one| or(word(one, "ip"), word(one, "hostname"))), "");
+        cells![
+            ingress,
+            or(word(spec, "ingressClassName"), "<none>"),
+            hosts,
+            addresses,
+            if has(spec, "tls") { "80, 443" } else { "80" },
+            age(ingress, now)
+        ]
+    },
+    ..Rules::PLAIN.counted()
+};
+
+const CLASS: Rules = Rules {
+    parts: Some(&[]),
+    columns: &[NAME_COLUMN, Column::text("Controller"), Column::text("Parameters"), AGE_COLUMN],
+    cells: |class, now| {
+        let parameters = reference(&class["spec"]["parameters"], &[("", "kind"), (".", "apiGroup"), ("/", "name")]);
+        as_default(cells![class, at(class, "/spec/controller"), parameters, age(class, now)], class, DEFAULT_CLASS)
+    },
+    ..Rules::PLAIN.counted()
+};
+
+const POLICY: Rules = Rules {
+    default: |policy| {
+        let spec = made(policy, "spec");
+        fill(spec, "policyTypes", if count(spec, "egress") > 0 { vec!["Ingress", "Egress"] } else { vec!["Ingress"] });
+    },
+    parts: Some(&[SELECTOR, ("networking.v1.NetworkPolicyPeer", peer), ("networking.v1.NetworkPolicyPort", port)]),
+    columns: &[NAME_COLUMN, Column::text("Pod-Selector"), AGE_COLUMN],
+    cells: |policy, now| cells![policy, selector_text(&policy["spec"]["podSelector"]), age(policy, now)],
+    ..Rules::INERT.counted()
+};
+
+const ADDRESS: Rules = Rules {
+    name: NameRule::PathSegment,
+    columns: &[NAME_COLUMN, Column::text("ParentRef")],
+    cells: |address, _| {
+        cells![address, reference(&address["spec"]["parentRef"], &[("", "resource"), (".", "group"), ("/", "namespace"), ("/", "name")])]
+    },
+    ..Rules::INERT
+};
+
+const SERVICE_CIDR: Rules = Rules {
+    columns: &[NAME_COLUMN, Column::text("CIDRs"), AGE_COLUMN],
+    cells: |object, now| cells![object, joined(texts(&object["spec"], "cidrs"), ""), age(object, now)],
+    ..Rules::INERT
+};
+
+/// The fields that are there, each after its sign.
+fn reference(to: &Value, parts: &[(&str, &str)]) -> String {
+    or(&parts.iter().filter_map(|(sign, field)| Some([*sign, to[field].as_str()?])).flatten().collect::<String>(), "<none>").to_owned()
+}
+
+fn ingress_spec(spec: &Value, path: &Path, problems: &mut Problems) {
+    if !has(spec, "rules") && !has(spec, "defaultBackend") {
+        problems.invalid(path, Value::Null, "either `defaultBackend` or `rules` must be specified");
+    }
+}
+
+fn ingress_path(rule: &Value, path: &Path, problems: &mut Problems) {
+    match (word(rule, "pathType"), word(rule, "path")) {
+        ("", _) => problems.required(&path.child("pathType"), "pathType must be specified"),
+        ("ImplementationSpecific", "") => {}
+        (_, text) if !text.starts_with('/') => problems.invalid(&path.child("path"), text, "must be an absolute path"),
+        _ => {}
+    }
+}
+
+fn backend(backend: &Value, path: &Path, problems: &mut Problems) {
+    match (has(backend, "resource"), has(backend, "service"), count(&backend["service"], "port")) {
+        (true, true, _) => problems.invalid(path, "", "cannot set both resource and service backends"),
+        (false, false, _) => problems.invalid(path, "", "resource or service backend is required"),
+        (_, true, 0) => problems.required(path, "port name or number is required"),
+        (_, true, 2) => problems.invalid(path, "", "cannot set both port name & port number"),
+        _ => {}
+    }
+}
+
+fn peer(peer: &Value, path: &Path, problems: &mut Problems) {
+    match (has(peer, "ipBlock"), has(peer, "podSelector") || has(peer, "namespaceSelector")) {
+        (false, false) => problems.required(path, "must specify a peer"),
+        (true, true) => problems.forbidden(path, "may not specify both ipBlock and another peer"),
+        _ => {}
+    }
+}
+
+fn port(port: &Value, path: &Path, problems: &mut Problems) {
+    if has(port, "endPort") && port["port"].as_i64().is_none_or(|first| first > number(port, "endPort")) {
+        problems.invalid(&path.child("endPort"), number(port, "endPort"), "must be greater than or equal to `port`");
+    }
+}

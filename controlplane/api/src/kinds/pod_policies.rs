@@ -1,0 +1,121 @@
+//! What a cluster says of its pods: LimitRange, PriorityClass, RuntimeClass, PodDisruptionBudget.
+
+use serde_json::Value;
+
+use super::age::age;
+use super::json::{at, fill, flag, has, items_mut, made, number, word};
+use super::row::{CREATED_COLUMN, SELECTOR, STATUS, cells, cluster, namespaced, shown};
+use crate::kind::Kind;
+use crate::problem::{Path, Problems};
+use crate::quota::amounts;
+use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules};
+
+/// The priority classes that every cluster has.
+pub const SYSTEM_PRIORITIES: [(&str, i64); 2] = [("system-cluster-critical", 2_000_000_000), ("system-node-critical", 2_000_001_000)];
+const PRIORITY_MAX: i64 = 1_000_000_000;
+
+pub(super) fn rows() -> Vec<Kind> {
+    vec![
+        Kind { short_names: &["limits"], ..namespaced("v1", "LimitRange", LIMIT_RANGE) },
+        Kind { short_names: &["pc"], ..cluster("scheduling.k8s.io/v1", "PriorityClass", PRIORITY_CLASS) },
+        cluster("node.k8s.io/v1", "RuntimeClass", RUNTIME_CLASS),
+        Kind { short_names: &["pdb"], subresources: STATUS, ..namespaced("policy/v1", "PodDisruptionBudget", BUDGET) },
+    ]
+}
+
+const LIMIT_RANGE: Rules = Rules {
+    default: |range| {
+        for limit in items_mut(made(range, "spec"), "limits").filter(|limit| limit["type"] == "Container") {
+            for (from, to) in [("max", "default"), ("default", "defaultRequest"), ("min", "defaultRequest")] {
+                limit[from].as_object().cloned().into_iter().flatten().for_each(|(name, amount)| fill(made(limit, to), &name, amount));
+            }
+        }
+    },
+    parts: Some(&[("core.v1.LimitRangeItem", limit)]),
+    create_on_update: true,
+    columns: &[NAME_COLUMN, CREATED_COLUMN],
+    cells: |range, _| cells![range, at(range, "/metadata/creationTimestamp")],
+    ..Rules::PLAIN
+};
+
+const PRIORITY_CLASS: Rules = Rules {
+    parts: Some(&[("scheduling.v1.PriorityClass", priority)]),
+    validate_update: |new, old, problems| {
+        if new["value"] != old["value"] {
+            problems.forbidden(&Path::new("value"), "may not be changed in an update.");
+        }
+    },
+    columns: &[
+        NAME_COLUMN,
+        Column::new("Value", "integer", ""),
+        Column::new("Global-Default", "boolean", ""),
+        AGE_COLUMN,
+        Column::text("PreemptionPolicy"),
+    ],
+    cells: |class, now| {
+        cells![class, number(class, "value"), flag(class, "globalDefault"), age(class, now), word(class, "preemptionPolicy")]
+    },
+    ..Rules::PLAIN.counted()
+};
+
+const RUNTIME_CLASS: Rules = Rules {
+    parts: Some(&[]),
+    create_on_update: true,
+    unconditional_update: false,
+    columns: &[NAME_COLUMN, Column::text("Handler"), AGE_COLUMN],
+    cells: |class, now| cells![class, word(class, "handler"), age(class, now)],
+    ..Rules::PLAIN
+};
+
+const BUDGET: Rules = Rules {
+    parts: Some(&[SELECTOR, ("policy.v1.PodDisruptionBudgetSpec", budget)]),
+    unconditional_update: false,
+    columns: &[
+        NAME_COLUMN,
+        Column::text("Min Available"),
+        Column::text("Max Unavailable"),
+        Column::new("Allowed Disruptions", "integer", ""),
+        AGE_COLUMN,
+    ],
+    cells: |budget, now| {
+        let [least, most] = ["minAvailable", "maxUnavailable"].map(|field| shown(&budget["spec"][field], "N/A"));
+        cells![budget, least, most, number(&budget["status"], "disruptionsAllowed"), age(budget, now)]
+    },
+    ..Rules::INERT.counted()
+};
+
+fn limit(limit: &Value, path: &Path, problems: &mut Problems) {
+    let rising = [("min", "min"), ("defaultRequest", "default request"), ("default", "default"), ("max", "max")]
+        .map(|(field, words)| (field, words, amounts(&limit[field])));
+    for (index, (field, low_words, lows)) in rising.iter().enumerate() {
+        for (_, high_words, highs) in &rising[index + 1..] {
+            for (name, low, high) in lows.iter().filter_map(|(name, low)| Some((name, low, highs.get(name).filter(|high| low > *high)?))) {
+                problems.invalid(
+                    &path.child(field).key(name),
+                    low.to_string(),
+                    format!("{low_words} value {low} is greater than {high_words} value {high}"),
+                );
+            }
+        }
+    }
+}
+
+fn priority(class: &Value, _: &Path, problems: &mut Problems) {
+    match (at(class, "/metadata/name"), number(class, "value")) {
+        system if SYSTEM_PRIORITIES.contains(&system) && !flag(class, "globalDefault") => {}
+        (name, _) if name.starts_with("system-") => {
+            let why = format!(
+                "priority class names with 'system-' prefix are reserved for system use only. error: {name} is not a known system priority class"
+            );
+            problems.forbidden(&Path::new("metadata.name"), why);
+        }
+        (_, ..=PRIORITY_MAX) => {}
+        _ => problems.forbidden(&Path::new("value"), format!("maximum allowed value of a user defined priority is {PRIORITY_MAX}")),
+    }
+}
+
+fn budget(spec: &Value, path: &Path, problems: &mut Problems) {
+    if has(spec, "minAvailable") && has(spec, "maxUnavailable") {
+        problems.invalid_unshown(path, "minAvailable and maxUnavailable cannot be both set");
+    }
+}

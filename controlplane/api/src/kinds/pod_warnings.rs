@@ -1,0 +1,87 @@
+//! What is allowed in a pod or its template, but hardly what its author means.
+
+use std::collections::BTreeSet;
+
+use serde_json::Value;
+
+use super::json::{has, items, members, word};
+use crate::problem::Path;
+use crate::quantity::Quantity;
+
+/// Labels of nodes, since when they are deprecated, and what to use.
+const OLD_LABELS: [(&str, &str, &str); 5] = [
+    ("beta.kubernetes.io/arch", "1.14", "kubernetes.io/arch"),
+    ("beta.kubernetes.io/os", "1.14", "kubernetes.io/os"),
+    ("beta.kubernetes.io/instance-type", "1.17", "node.kubernetes.io/instance-type"),
+    ("failure-domain.beta.kubernetes.io/region", "1.17", "topology.kubernetes.io/region"),
+    ("failure-domain.beta.kubernetes.io/zone", "1.17", "topology.kubernetes.io/zone"),
+];
+const OLD_ANNOTATIONS: [(&str, &str, &str); 2] = [
+    ("scheduler.alpha.kubernetes.io/critical-pod", "1.16", "priorityClassName"),
+    ("seccomp.security.alpha.kubernetes.io/pod", "1.27", "seccompProfile"),
+];
+
+/// The pod template of a built-in object, and where it is.
+pub(crate) fn template(object: &Value) -> Option<(&Value, Path)> {
+    let places = ["template", "spec.template", "spec.jobTemplate.spec.template"];
+    places.into_iter().find_map(|place| Some((place.split('.').try_fold(object, |value, name| value.get(name))?, Path::new(place))))
+}
+
+pub(super) fn of_template(object: &Value) -> Vec<String> {
+    template(object).map(|(template, path)| of_pod(template, &path)).unwrap_or_default()
+}
+
+pub(super) fn of_pod(pod: &Value, root: &Path) -> Vec<String> {
+    let (spec, path, mut told) = (&pod["spec"], root.child("spec"), Vec::new());
+    for (old, since, new) in OLD_LABELS.into_iter().filter(|(old, ..)| has(&spec["nodeSelector"], old)) {
+        told.push(format!("{path}.nodeSelector[{old}]: deprecated since v{since}; use {new:?} instead"));
+    }
+    for (old, since, new) in
+        OLD_ANNOTATIONS.into_iter().filter(|(old, _, new)| has(&pod["metadata"]["annotations"], old) && !has(&spec["securityContext"], new))
+    {
+        told.push(format!("{}[{old}]: non-functional in v{since}+; use the {new:?} field instead", root.child("metadata.annotations")));
+    }
+    for list in ["initContainers", "containers"] {
+        items(spec, list).enumerate().for_each(|(index, container)| of_container(container, &path.child(list).index(index), &mut told));
+    }
+    let ignored = [("runtimeClassName", has(spec, "runtimeClassName")), ("hostUsers", spec["hostUsers"] == false)];
+    told.extend(ignored.into_iter().filter(|(_, is_set)| *is_set).map(|(field, _)| not_isolated(&path.child(field))));
+    confinement(spec, &path, &mut told);
+    told
+}
+
+/// A user who asks for more isolation relies on it.
+fn not_isolated(path: &Path) -> String {
+    format!("{path}: this cluster does not isolate pods by it yet")
+}
+
+fn confinement(holder: &Value, path: &Path, told: &mut Vec<String>) {
+    if matches!(word(&holder["securityContext"]["appArmorProfile"], "type"), "RuntimeDefault" | "Localhost") {
+        told.push(not_isolated(&path.child("securityContext.appArmorProfile")));
+    }
+}
+
+fn of_container(container: &Value, path: &Path, told: &mut Vec<String>) {
+    for which in ["limits", "requests"] {
+        for (name, amount) in members(&container["resources"], which).filter(|(name, _)| *name == "memory" || *name == "ephemeral-storage")
+        {
+            if amount.as_str().and_then(|text| text.parse::<Quantity>().ok()).is_some_and(|amount| !amount.is_integer()) {
+                told.push(format!("{path}.resources.{which}[{name}]: fractional byte value {amount} is invalid, must be an integer"));
+            }
+        }
+    }
+    let mut names = BTreeSet::new();
+    for (index, variable) in items(container, "env").enumerate().filter(|(_, variable)| !names.insert(word(variable, "name"))) {
+        told.push(format!("{path}.env[{index}]: hides previous definition of {}, which may be dropped when using apply", variable["name"]));
+    }
+    let mut ports = std::collections::BTreeMap::new();
+    for (index, port) in items(container, "ports").enumerate() {
+        let first = *ports
+            .entry((port["containerPort"].as_i64(), word(port, "protocol"), port["hostPort"].as_i64(), word(port, "hostIP")))
+            .or_insert(index);
+        if first != index {
+            told.push(format!("{path}.ports[{index}]: duplicate port definition with {path}.ports[{first}]"));
+        }
+    }
+    confinement(container, path, told);
+}

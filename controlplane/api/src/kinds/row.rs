@@ -1,0 +1,63 @@
+//! Short ways to write a row and its table.
+
+use serde_json::Value;
+
+use super::json::{at, items, or, word};
+use crate::constraints::Checker;
+use crate::kind::{Kind, Scope, Subresource};
+use crate::rules::{Column, Rules};
+
+pub(super) const STATUS: &[Subresource] = &[Subresource::Status];
+pub(super) const SELECTOR: (&str, Checker) = ("meta.v1.LabelSelector", super::scheduling_validate::label_selector);
+pub(super) const CONTAINERS_COLUMN: Column = Column::wide("Containers", "string", "Names of the containers in the template.");
+pub(super) const IMAGES_COLUMN: Column = Column::wide("Images", "string", "Images in the template.");
+pub(super) const SELECTOR_COLUMN: Column = Column::wide("Selector", "string", "Which pods are counted.");
+pub(super) const CREATED_COLUMN: Column = Column::new("Created At", "date", "");
+
+/// A row whose other names follow from its kind.
+pub(super) fn namespaced(api_version: &'static str, kind: &'static str, rules: Rules) -> Kind {
+    let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+    let singular = kind.to_lowercase();
+    let plural = match singular.strip_suffix('y') {
+        Some(stem) => format!("{stem}ies"),
+        None if singular.ends_with('s') => format!("{singular}es"),
+        None => format!("{singular}s"),
+    };
+    Kind { plural: plural.into(), singular: singular.into(), rules, ..Kind::namespaced(group, version, kind, "", "") }
+}
+
+pub(super) fn cluster(api_version: &'static str, kind: &'static str, rules: Rules) -> Kind {
+    Kind { scope: Scope::Cluster, ..namespaced(api_version, kind, rules) }
+}
+
+/// The cells of an object: its name, then these.
+macro_rules! cells {
+    ($object:expr, $($cell:expr),* $(,)?) => {
+        vec![serde_json::Value::from($crate::kinds::json::at($object, "/metadata/name")), $(serde_json::Value::from($cell)),*]
+    };
+}
+pub(super) use cells;
+
+/// A number or a text as text, `none` if it is not there.
+pub(super) fn shown(value: &Value, none: &str) -> String {
+    or(&crate::json_path::text(value), none).to_owned()
+}
+
+pub(super) fn joined<'a>(texts: impl Iterator<Item = &'a str>, none: &str) -> String {
+    or(&texts.collect::<Vec<_>>().join(","), none).to_owned()
+}
+
+/// The first of these conditions that is true.
+pub(super) fn first_true<'a>(object: &Value, names: &[&'a str]) -> Option<&'a str> {
+    names.iter().copied().find(|name| {
+        items(&object["status"], "conditions").any(|condition| word(condition, "type") == *name && condition["status"] == "True")
+    })
+}
+
+/// Marks the name of a class that has this annotation.
+pub(super) fn as_default(mut cells: Vec<Value>, class: &Value, annotation: &str) -> Vec<Value> {
+    if class["metadata"]["annotations"][annotation] == "true" {
+        cells[0] = format!("{} (default)", at(class, "/metadata/name")).into();
+    }
+    cells
+}

@@ -1,0 +1,131 @@
+//! StatefulSet and DaemonSet, and the ControllerRevision that holds their history.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use super::age::age;
+use super::json::{at, container_cells, fill, flag, has, items, items_mut, label_text, made, number, selector_text, set, word};
+use super::row::{CONTAINERS_COLUMN, IMAGES_COLUMN, SELECTOR, SELECTOR_COLUMN, STATUS, cells, namespaced};
+use super::{pod_warnings, storage, workload};
+use crate::kind::{Kind, Subresource};
+use crate::problem::{Path, Problems};
+use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, Rules};
+
+pub(super) fn rows() -> Vec<Kind> {
+    vec![
+        Kind {
+            short_names: &["sts"],
+            categories: &["all"],
+            subresources: &[Subresource::Scale, Subresource::Status],
+            ..namespaced("apps/v1", "StatefulSet", STATEFUL_SET)
+        },
+        Kind { short_names: &["ds"], categories: &["all"], subresources: STATUS, ..namespaced("apps/v1", "DaemonSet", DAEMON_SET) },
+        namespaced("apps/v1", "ControllerRevision", REVISION),
+    ]
+}
+
+const STATEFUL_SET: Rules = Rules {
+    default: |object| {
+        let spec = made(object, "spec");
+        if !has(&spec["updateStrategy"], "type") {
+            default_strategy(spec);
+        }
+        for claim in items_mut(spec, "volumeClaimTemplates") {
+            set(claim, "apiVersion", "v1");
+            set(claim, "kind", "PersistentVolumeClaim");
+        }
+        workload::default_template(spec);
+    },
+    parts: Some(&[SELECTOR, storage::CLAIM_SPEC, ("apps.v1.StatefulSetSpec", stateful_spec)]),
+    warnings: pod_warnings::of_template,
+    name: NameRule::DnsLabel,
+    columns: &[NAME_COLUMN, Column::text("Ready"), AGE_COLUMN, CONTAINERS_COLUMN, IMAGES_COLUMN],
+    cells: |object, now| {
+        let [containers, images] = container_cells(&object["spec"]["template"]["spec"]);
+        cells![
+            object,
+            format!("{}/{}", number(&object["status"], "readyReplicas"), number(&object["spec"], "replicas")),
+            age(object, now),
+            containers,
+            images
+        ]
+    },
+    ..Rules::INERT.counted()
+};
+
+const DAEMON_SET: Rules = Rules {
+    default: |object| {
+        default_strategy(made(object, "spec"));
+        workload::default_template(made(object, "spec"));
+    },
+    parts: Some(&[SELECTOR, ("apps.v1.DaemonSetSpec", |spec, path, problems| selected(spec, path, "daemonset", problems))]),
+    warnings: pod_warnings::of_template,
+    columns: &[
+        NAME_COLUMN,
+        Column::new("Desired", "integer", "How many nodes should run the pod."),
+        Column::new("Current", "integer", "How many do."),
+        Column::new("Ready", "integer", "On how many it is ready."),
+        Column::new("Up-to-date", "integer", "On how many it has the newest template."),
+        Column::new("Available", "integer", "On how many it has been ready long enough."),
+        Column::text("Node Selector"),
+        AGE_COLUMN,
+        CONTAINERS_COLUMN,
+        IMAGES_COLUMN,
+        SELECTOR_COLUMN,
+    ],
+    cells: |object, now| {
+        let pod = &object["spec"]["template"]["spec"];
+        let [containers, images] = container_cells(pod);
+        let mut cells = cells![
+            object,
+            label_text(&pod["nodeSelector"]),
+            age(object, now),
+            containers,
+            images,
+            selector_text(&object["spec"]["selector"])
+        ];
+        let counts = ["desiredNumberScheduled", "currentNumberScheduled", "numberReady", "updatedNumberScheduled", "numberAvailable"];
+        cells.splice(1..1, counts.map(|field| number(&object["status"], field).into()));
+        cells
+    },
+    ..Rules::INERT.counted()
+};
+
+const REVISION: Rules = Rules {
+    is_inert: false,
+    columns: &[NAME_COLUMN, Column::text("Controller"), Column::text("Revision"), AGE_COLUMN],
+    cells: |object, now| {
+        let owner = items(&object["metadata"], "ownerReferences").find(|owner| flag(owner, "controller")).map(|owner| {
+            let group = word(owner, "apiVersion").split_once('/').map(|(group, _)| format!(".{group}")).unwrap_or_default();
+            format!("{}{group}/{}", word(owner, "kind").to_lowercase(), word(owner, "name"))
+        });
+        cells![object, owner.as_deref().unwrap_or("<none>"), number(object, "revision"), age(object, now)]
+    },
+    ..Rules::INERT
+};
+
+fn default_strategy(spec: &mut Value) {
+    let strategy = made(spec, "updateStrategy");
+    fill(strategy, "type", "RollingUpdate");
+    if strategy["type"] == "RollingUpdate" {
+        made(strategy, "rollingUpdate");
+    }
+}
+
+fn selected(spec: &Value, path: &Path, kind: &str, problems: &mut Problems) {
+    if spec["selector"] == json!({}) {
+        problems.invalid(&path.child("selector"), json!({}), format!("empty selector is invalid for {kind}"));
+    }
+    workload::template(spec, path, problems);
+}
+
+/// Each claim is a volume of the pod, in the place of one of its name.
+fn stateful_spec(spec: &Value, path: &Path, problems: &mut Problems) {
+    let claims: BTreeSet<&str> = items(spec, "volumeClaimTemplates").map(|claim| at(claim, "/metadata/name")).collect();
+    let own = items(&spec["template"]["spec"], "volumes").filter(|volume| !claims.contains(word(volume, "name"))).cloned();
+    let volumes: Value = claims.iter().map(|name| json!({"name": name, "persistentVolumeClaim": {"claimName": name}})).chain(own).collect();
+    let mut spec = spec.clone();
+    set(made(made(&mut spec, "template"), "spec"), "volumes", volumes);
+    selected(&spec, path, "statefulset", problems);
+}

@@ -1,0 +1,69 @@
+//! Schemas of custom kinds, from their definitions.
+
+use serde_json::{Value, json};
+
+use super::Form;
+use crate::custom::Custom;
+use crate::kind::Kind;
+use crate::kinds::json::{flag, made, set, unset};
+use crate::schema;
+
+/// The names of a row's kind and of its list: `io.k8s.api.core.v1.Pod`, `org.example.v1.Widget`.
+pub(super) fn names(row: &Kind) -> [String; 2] {
+    if row.custom.is_none() {
+        return ["", "List"].map(|end| schema::openapi_name(&schema::table_name(row)) + end);
+    }
+    [&*row.kind, &row.list_kind()].map(|kind| row.group.rsplit('.').chain([&*row.version, kind]).collect::<Vec<_>>().join("."))
+}
+
+/// The schemas of the kind and of its list. `frame` has the descriptions of the fields that every object has.
+pub(super) fn definitions(row: &Kind, custom: &Custom, form: Form, frame: &Value) -> [(String, Value); 2] {
+    let [name, list_name] = names(row);
+    let mut own = custom.json_schema();
+    add_frame(&mut own, "ObjectMeta", form, frame);
+    publish(&mut own, form, frame);
+    let mut list =
+        json!({"type": "object", "required": ["items"], "properties": {"items": {"type": "array", "items": form.reference(&name)}}});
+    add_frame(&mut list, "ListMeta", form, frame);
+    for (schema, kind) in [(&mut own, &*row.kind), (&mut list, &row.list_kind())] {
+        set(schema, "type", "object");
+        set(schema, "x-kubernetes-group-version-kind", json!([{"group": row.group, "version": row.version, "kind": kind}]));
+    }
+    [(name, own), (list_name, list)]
+}
+
+fn add_frame(schema: &mut Value, metadata: &str, form: Form, frame: &Value) {
+    let reference = form.reference(&schema::openapi_name(&format!("meta.v1.{metadata}")));
+    let metadata = if form == Form::Two { reference } else { json!({"allOf": [reference]}) };
+    for (name, mut property) in [("apiVersion", json!({"type": "string"})), ("kind", json!({"type": "string"})), ("metadata", metadata)] {
+        property["description"] = frame["properties"][name]["description"].clone();
+        made(schema, "properties")[name] = property;
+    }
+}
+
+/// Swagger 2.0 loses what it cannot say, and with it what would make a client refuse a valid object.
+fn publish(schema: &mut Value, form: Form, frame: &Value) {
+    if flag(schema, "x-kubernetes-embedded-resource") {
+        add_frame(schema, "ObjectMeta", form, frame);
+    }
+    if form == Form::Two {
+        let is_loose = flag(schema, "nullable") || flag(schema, "x-kubernetes-preserve-unknown-fields");
+        for keyword in ["allOf", "anyOf", "oneOf", "not", "nullable", "default"]
+            .into_iter()
+            .chain(["type", "items", "properties"].into_iter().filter(|_| is_loose))
+        {
+            unset(schema, keyword);
+        }
+        if let Some(Value::Array(mut required)) = unset(schema, "required") {
+            required.retain(|name| !flag(&schema["properties"][name.as_str().unwrap_or_default()], "nullable"));
+            set(schema, "required", required);
+        }
+    }
+    for (keyword, below) in schema.as_object_mut().into_iter().flatten() {
+        match keyword.as_str() {
+            "items" | "additionalProperties" => publish(below, form, frame),
+            "properties" => below.as_object_mut().into_iter().flatten().for_each(|(_, property)| publish(property, form, frame)),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,127 @@
+//! Regular expressions as Go reads them (`Spec:` RE2 syntax), which is how schemas and rules are written.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use regex::{Regex, RegexBuilder};
+
+/// A compiled pattern takes no more. `^.{1,1000}$`, the longest repetition that Go allows, takes about half of it.
+const BYTES_MAX: usize = 2 << 20;
+/// Definitions repeat a few patterns hundreds of times.
+const KEPT_MAX: usize = 256;
+
+static KEPT: Mutex<BTreeMap<String, Arc<Regex>>> = Mutex::new(BTreeMap::new());
+
+/// # Errors
+/// Why it is no pattern.
+pub(crate) fn compile(pattern: &str) -> Result<Arc<Regex>, String> {
+    if let Some(kept) = KEPT.lock().get(pattern) {
+        return Ok(Arc::clone(kept));
+    }
+    let compiled = RegexBuilder::new(&translate(pattern)).size_limit(BYTES_MAX).octal(true).build().map(Arc::new).map_err(|error| {
+        format!("error parsing regexp: {}", error.to_string().lines().last().unwrap_or_default().trim_start_matches("error: "))
+    })?;
+    let mut kept = KEPT.lock();
+    if kept.len() >= KEPT_MAX {
+        kept.clear();
+    }
+    kept.insert(pattern.to_owned(), Arc::clone(&compiled));
+    Ok(compiled)
+}
+
+/// In Go `\d`, `\s`, `\w` and `\b` are ASCII, a brace that begins no repetition is a letter, and classes have no operators.
+fn translate(mut rest: &str) -> String {
+    let mut out = String::new();
+    while !rest.is_empty() {
+        if let Some(quoted) = rest.strip_prefix(r"\Q") {
+            let (text, after) = quoted.split_once(r"\E").unwrap_or((quoted, ""));
+            out += &regex::escape(text);
+            rest = after;
+        } else if take(&mut rest, "[") {
+            class(&mut rest, &mut out);
+        } else if take(&mut rest, "{") {
+            let after = rest.trim_start_matches(|letter: char| letter.is_ascii_digit() || letter == ',');
+            out += if rest.starts_with(|letter: char| letter.is_ascii_digit()) && after.starts_with('}') { "{" } else { r"\{" };
+        } else {
+            out += atom(&mut rest);
+        }
+    }
+    out
+}
+
+fn class(rest: &mut &str, out: &mut String) {
+    *out += if take(rest, "^") { "[^" } else { "[" };
+    let member = |rest: &mut &str| match rest.strip_prefix("[:").map(|name| name.trim_start_matches(char::is_alphabetic)) {
+        Some(after) if after.starts_with(":]") => cut(rest, rest.len() - after.len() + 2).to_owned(),
+        _ if rest.starts_with('\\') => atom(rest).to_owned(),
+        _ => regex::escape(atom(rest)),
+    };
+    while !rest.is_empty() {
+        let low = member(rest);
+        *out += &low;
+        if !["[", r"\p", r"\P"].iter().any(|set| low.starts_with(set)) && !rest.starts_with("-]") && take(rest, "-") {
+            *out += &format!("-{}", member(rest));
+        }
+        if take(rest, "]") {
+            return out.push(']');
+        }
+    }
+}
+
+/// One letter or escape.
+fn atom<'a>(rest: &mut &'a str) -> &'a str {
+    let has_name = [r"\p{", r"\P{", r"\x{"].iter().any(|start| rest.starts_with(start));
+    let letters = rest.chars().take(if rest.starts_with('\\') { 2 } else { 1 }).map(char::len_utf8).sum();
+    match cut(rest, if has_name { rest.find('}').map_or(rest.len(), |end| end + 1) } else { letters }) {
+        r"\d" => "[0-9]",
+        r"\D" => "[^0-9]",
+        r"\s" => r"[\t\n\f\r ]",
+        r"\S" => r"[^\t\n\f\r ]",
+        r"\w" => "[0-9A-Za-z_]",
+        r"\W" => "[^0-9A-Za-z_]",
+        r"\b" => r"(?-u:\b)",
+        r"\<" => "<",
+        r"\>" => ">",
+        other => other,
+    }
+}
+
+fn cut<'a>(rest: &mut &'a str, bytes: usize) -> &'a str {
+    let (taken, after) = rest.split_at(bytes);
+    *rest = after;
+    taken
+}
+
+fn take(rest: &mut &str, start: &str) -> bool {
+    rest.strip_prefix(start).map(|after| *rest = after).is_some()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn patterns_mean_what_they_mean_in_go() {
+        for (pattern, good, bad) in [
+            (r"^\d+$", "12", "١"),
+            (r"^[\w-.]+$", "a-b.c", "ä"),
+            (r"^[][a&&b~~]+$", "[&~]", "c"),
+            (r"^[+--]$", ",", "."),
+            (r"^{{.+}}a{2}$", "{{x}}aa", "{x}aa"),
+            (r"^\Q.*\E\<[[:digit:]\p{Greek}-]+$", ".*<1α-", "a<1"),
+            (r"^.{1,1000}$", "a", ""),
+        ] {
+            let compiled = compile(pattern).unwrap();
+            assert!(compiled.is_match(good) && !compiled.is_match(bad), "{pattern}");
+        }
+        assert!(["(", "[a", "a(?=b)", "((a{999}){999}){999}"].iter().all(|pattern| compile(pattern).is_err()));
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn any_text_is_translated_in_proportion(text in r"[\\\[\]{}^:,QEpw1ä-]{0,24}") {
+            proptest::prop_assert!(translate(&text).len() <= text.len() * 7);
+        }
+    }
+}

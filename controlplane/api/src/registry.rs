@@ -1,0 +1,109 @@
+//! All rows of a running server. Built-ins are there from the start; the others follow their definitions.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use parking_lot::{Mutex, RwLock};
+
+use crate::custom;
+use crate::kind::{GroupResource, Kind};
+use crate::object::Object;
+
+/// Group, plural and version.
+type Key = [String; 3];
+
+fn key(parts: [&str; 3]) -> Key {
+    parts.map(str::to_owned)
+}
+
+#[derive(Default)]
+pub struct Registry {
+    rows: RwLock<BTreeMap<Key, Arc<Kind>>>,
+    /// Of the last change of a definition that the rows show.
+    revision: AtomicU64,
+    /// The definitions then, by their revisions.
+    defined: Mutex<HashMap<u64, Arc<Object>>>,
+}
+
+impl Registry {
+    /// A registry of the built-in rows.
+    pub fn with_builtins() -> Self {
+        let registry = Self::default();
+        for row in crate::kinds::builtins() {
+            registry.insert(row);
+        }
+        registry
+    }
+
+    /// Adds or replaces a row.
+    pub fn insert(&self, row: Kind) {
+        self.rows.write().insert(key([&row.group, &row.plural, &row.version]), Arc::new(row));
+    }
+
+    /// Removes a row.
+    pub fn remove(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Kind>> {
+        self.rows.write().remove(&key([group, plural, version]))
+    }
+
+    /// Makes the custom rows those of all `definitions`, of which the last one changed at `revision`, unless they are as new already.
+    pub fn define(&self, revision: u64, definitions: &dyn Fn() -> Vec<Arc<Object>>) {
+        let is_behind = || self.revision.load(Ordering::Acquire) < revision;
+        let Some(mut defined) = is_behind().then(|| self.defined.lock()).filter(|_| is_behind()) else { return };
+        let now: HashMap<u64, Arc<Object>> =
+            definitions().into_iter().map(|definition| (definition.resource_version, definition)).collect();
+        let is_free = |row: &Kind| self.versions(&row.group_resource()).iter().all(|other| other.custom.is_some());
+        let new: Vec<Kind> = now
+            .values()
+            .filter(|definition| !defined.contains_key(&definition.resource_version))
+            .flat_map(custom::rows)
+            .filter(is_free)
+            .collect();
+        // in one step: no request misses a row that is being replaced
+        let mut rows = self.rows.write();
+        rows.retain(|_, row| row.custom.as_ref().is_none_or(|custom| now.contains_key(&custom.definition.resource_version)));
+        rows.extend(new.into_iter().map(|row| (key([&row.group, &row.plural, &row.version]), Arc::new(row))));
+        *defined = now;
+        self.revision.store(revision, Ordering::Release);
+    }
+
+    /// The row of a path's group, version and plural.
+    pub fn by_resource(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Kind>> {
+        self.rows.read().get(&key([group, plural, version])).cloned()
+    }
+
+    /// The row of an object's `apiVersion` and `kind`.
+    pub fn by_kind(&self, api_version: &str, kind: &str) -> Option<Arc<Kind>> {
+        let (group, version) = api_version.rsplit_once('/').unwrap_or(("", api_version));
+        self.of_group(group).into_iter().find(|row| row.version == version && row.kind == kind)
+    }
+
+    /// The row that stores this resource.
+    pub fn by_storage(&self, resource: &GroupResource) -> Option<Arc<Kind>> {
+        self.versions(resource).into_iter().find(|row| row.stored_as.is_none())
+    }
+
+    pub fn versions(&self, resource: &GroupResource) -> Vec<Arc<Kind>> {
+        self.rows
+            .read()
+            .range(key([&resource.group, &resource.resource, ""])..)
+            .map(|(_, row)| row)
+            .take_while(|row| row.is(resource))
+            .cloned()
+            .collect()
+    }
+
+    pub fn of_group(&self, group: &str) -> Vec<Arc<Kind>> {
+        self.rows.read().range(key([group, "", ""])..).map(|(_, row)| row).take_while(|row| row.group == group).cloned().collect()
+    }
+
+    /// Every row, ordered by group, plural and version.
+    pub fn all(&self) -> Vec<Arc<Kind>> {
+        self.rows.read().values().cloned().collect()
+    }
+
+    /// Those of them that clients see.
+    pub fn served(&self) -> Vec<Arc<Kind>> {
+        self.rows.read().values().filter(|row| row.is_served()).cloned().collect()
+    }
+}

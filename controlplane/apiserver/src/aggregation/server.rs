@@ -1,0 +1,130 @@
+//! Which extension servers there are, and a request to one of them.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
+use hyper::http::request::Builder;
+use rustls::sign::SingleCertAndKey;
+use serde_json::Value;
+use trierarch_api::{ApiError, GroupResource, Object, Reason, Snapshot as _};
+
+use crate::apiserver::ApiServer;
+use crate::call::{Admitted, Answer, Body};
+use crate::identity::User;
+use crate::proxy::forward::{self, Backend, HOP_BY_HOP};
+use crate::proxy::{agent, tunnel};
+use crate::webhook::{Failure, trust};
+
+pub(super) const API_SERVICES: GroupResource = GroupResource::new("apiregistration.k8s.io", "apiservices");
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
+const DISCOVERY_BYTES_MAX: usize = 1 << 20;
+
+/// Its name is `VERSION.GROUP`.
+pub(super) fn version_and_group(service: &Object) -> (&str, &str) {
+    service.name.split_once('.').unwrap_or_default()
+}
+
+pub(super) fn is_remote(server: &ApiServer, service: &Object) -> bool {
+    let (version, group) = version_and_group(service);
+    service.value()["spec"]["service"].is_object()
+        && !group.is_empty()
+        && server.registry.of_group(group).iter().all(|row| row.version != version)
+}
+
+/// The condition `Available`, or null.
+pub(super) fn condition(service: &Object) -> Value {
+    service.value()["status"]["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .find(|condition| condition["type"] == "Available")
+        .cloned()
+        .unwrap_or_default()
+}
+
+/// The APIService that answers for a path.
+pub(crate) fn find(server: &ApiServer, path: &str) -> Option<Arc<Object>> {
+    let mut parts = path.strip_prefix("/openapi/v3").unwrap_or(path).strip_prefix("/apis/")?.split('/');
+    let (group, version) = (parts.next()?, parts.next()?);
+    server.snapshot().get(&API_SERVICES, "", &format!("{version}.{group}")).filter(|service| is_remote(server, service))
+}
+
+pub(crate) async fn pass_on(admitted: &Admitted<'_>, service: &Object) -> Result<Answer, ApiError> {
+    let unavailable =
+        |why: &dyn std::fmt::Display| ApiError::new(Reason::ServiceUnavailable, format!("error trying to reach service: {why}"));
+    let (call, available) = (admitted.call, condition(service));
+    if available["status"] != "True" {
+        return Err(unavailable(&available["message"].as_str().unwrap_or("it was not checked yet")));
+    }
+    let mut request =
+        hyper::Request::builder().method(call.method.as_str()).uri(format!("{}?{}", call.path, call.query).trim_end_matches('?'));
+    for (name, value) in call
+        .headers
+        .iter()
+        .filter(|(name, _)| !HOP_BY_HOP.contains(&name.as_str()) && !forward::stays_here(name) && name != "accept-encoding")
+    {
+        request = request.header(name, value);
+    }
+    let sent =
+        tokio::time::timeout(admitted.deadline.left(), send(admitted.server, service, admitted.user, request, call.body.clone())).await;
+    let response = sent.map_err(|elapsed| unavailable(&elapsed))?.map_err(|why| unavailable(&why))?;
+    // a client would follow with its credentials
+    if response.status().is_redirection() && response.headers().contains_key("location") {
+        return Err(unavailable(&"the backend attempted to redirect this request, which is not permitted"));
+    }
+    let headers = forward::headers(&response).into_iter().filter(|(name, _)| !HOP_BY_HOP.contains(&name.as_str())).collect();
+    Ok(Answer { code: response.status().as_u16(), headers, body: Body::Stream(agent::pieces(response)) })
+}
+
+/// Its APIResourceList.
+pub(super) async fn resources(server: &ApiServer, service: &Object) -> Result<Value, Failure> {
+    let ((version, group), user) = (version_and_group(service), User::master("system:kube-aggregator"));
+    let fetch = async {
+        let request = hyper::Request::get(format!("/apis/{group}/{version}")).header("accept", "application/json");
+        let (head, body) = send(server, service, &user, request, Bytes::new()).await?.into_parts();
+        if !head.status.is_success() {
+            return Err(format!("bad status: {}", head.status).into());
+        }
+        let body = Limited::new(body, DISCOVERY_BYTES_MAX).collect().await?.to_bytes();
+        Ok(trierarch_api::decode::named("meta.v1.APIResourceList", &body)?)
+    };
+    tokio::time::timeout(DISCOVERY_TIMEOUT, fetch).await?
+}
+
+async fn send(
+    server: &ApiServer,
+    service: &Object,
+    user: &User,
+    mut request: Builder,
+    body: Bytes,
+) -> Result<hyper::Response<Incoming>, Failure> {
+    let spec = &service.value()["spec"];
+    let [namespace, name] = ["namespace", "name"].map(|field| spec["service"][field].as_str().unwrap_or_default());
+    let backend = forward::service(&server.snapshot(), namespace, name, &spec["service"]["port"].to_string(), true)?;
+    let Backend::Tunnelled { through, host, port, .. } = backend else { return Err("no pod is behind it".into()) };
+    let trusting = if spec["insecureSkipTLSVerify"] == true {
+        forward::unverified::client_config()
+    } else {
+        trust::client_config(spec["caBundle"].as_str().unwrap_or_default())?
+    };
+    let mut config = Arc::unwrap_or_clone(trusting);
+    let identity =
+        server.settings.front_proxy_identity.as_ref().and_then(|issue| issue()).ok_or("this master has no certificate as a front proxy")?;
+    config.client_auth_cert_resolver = Arc::new(SingleCertAndKey::from(identity));
+    // whoever shares the sessions would resume them as the front proxy
+    config.resumption = rustls::client::Resumption::disabled();
+    let own_name = format!("{name}.{namespace}.svc");
+    request = request.header("host", &own_name).header("x-remote-user", &user.name);
+    request = user.groups.iter().fold(request, |request, group| request.header("x-remote-group", group));
+    for (key, values) in &user.extra {
+        let key: String =
+            key.bytes().map(|byte| if byte.is_ascii_lowercase() { char::from(byte).to_string() } else { format!("%{byte:02x}") }).collect();
+        request = values.iter().fold(request, |request, value| request.header(format!("x-remote-extra-{key}"), value));
+    }
+    let tunnel = tunnel::open(server, &through, &host, port).await?;
+    let stream = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(own_name.try_into()?, tunnel).await?;
+    Ok(agent::send(Box::new(stream), request.body(http_body_util::Either::<Incoming, _>::Right(Full::new(body)))?).await?)
+}

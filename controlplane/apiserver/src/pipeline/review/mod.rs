@@ -1,0 +1,65 @@
+//! Admission that the cluster's users configure: policies, then webhooks (`Spec:` Kubernetes "Dynamic Admission Control").
+//!
+//! Both are read from the snapshot that the write is decided on, so one counts from the moment at which its creation is answered, on every master.
+
+mod policies;
+mod request;
+mod webhooks;
+
+use std::collections::BTreeMap;
+
+use futures::future::BoxFuture;
+use serde_json::Value;
+use trierarch_api::ApiError;
+
+pub(crate) use self::request::{Review, Subject};
+
+impl Review<'_> {
+    /// Whether it has changed the object. `old` is null for a new one, and `new` for one that is deleted.
+    pub(crate) fn mutate<'b>(&'b self, new: &'b mut Value, old: &'b Value) -> BoxFuture<'b, Result<bool, ApiError>> {
+        Box::pin(async move {
+            let (bound, configurations) = (policies::bound(self, "mutating")?, self.configurations("mutatingwebhookconfigurations")?);
+            let mut mutators = Vec::new();
+            mutators.extend(bound.iter().map(|bound| (bound.policy(), Some(bound))));
+            mutators.extend(configurations.iter().flat_map(|(_, hooks)| &hooks.0).map(|hook| (hook, None)));
+            // for each that was called, how many changes there were after its turn
+            let (mut changes, mut seen) = (0, BTreeMap::new());
+            for is_again in [false, true] {
+                for (index, (terms, bound)) in mutators.iter().enumerate() {
+                    if is_again && (terms.text("reinvocationPolicy") != "IfNeeded" || seen.get(&index).is_none_or(|seen| *seen == changes))
+                    {
+                        continue;
+                    }
+                    let mutated = match bound {
+                        Some(bound) => policies::mutate(self, bound, new, old).await?,
+                        None => webhooks::mutate(self, terms, new, old).await?,
+                    };
+                    if let Some(mutated) = mutated {
+                        changes += usize::from(mutated != *new);
+                        *new = mutated;
+                        seen.insert(index, changes);
+                    }
+                }
+            }
+            Ok(changes > 0)
+        })
+    }
+
+    pub(crate) fn validate<'b>(&'b self, new: &'b Value, old: &'b Value) -> BoxFuture<'b, Result<(), ApiError>> {
+        Box::pin(async move {
+            for bound in policies::bound(self, "validating")? {
+                policies::validate(self, &bound, new, old).await?;
+            }
+            let configurations = self.configurations("validatingwebhookconfigurations")?;
+            let calls: Vec<_> =
+                configurations.iter().flat_map(|(_, hooks)| &hooks.0).map(|hook| webhooks::call(self, hook, new, old)).collect();
+            futures::future::try_join_all(calls).await.map(drop)
+        })
+    }
+
+    /// For a request whose object is not stored: all may refuse it, none changes it.
+    pub(crate) async fn judge(&self, new: &Value, old: &Value) -> Result<(), ApiError> {
+        self.mutate(&mut new.clone(), old).await?;
+        self.validate(new, old).await
+    }
+}

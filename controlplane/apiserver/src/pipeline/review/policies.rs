@@ -1,0 +1,97 @@
+//! One policy with one of its bindings, on one request.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+
+use serde_json::Value;
+use trierarch_api::admission::configuration::Terms;
+use trierarch_api::admission::policy::Denial;
+use trierarch_api::status::Cause;
+use trierarch_api::{ApiError, Kind};
+
+use super::request::{Configured, Review};
+
+pub(super) struct Bound {
+    policy: Configured,
+    binding: Configured,
+}
+
+/// All of a `sort`, `mutating` or `validating`, by the names of policy and binding.
+pub(super) fn bound(review: &Review<'_>, sort: &str) -> Result<Vec<Bound>, ApiError> {
+    let policies = review.configurations(&format!("{sort}admissionpolicies"))?;
+    let bind = |binding: Configured| {
+        let name = binding.1.0.first()?.text("policyName");
+        let policy = policies[policies.binary_search_by_key(&name, |(policy, _)| &policy.name).ok()?].clone();
+        (!policy.1.0.is_empty()).then_some(Bound { policy, binding })
+    };
+    let mut all: Vec<Bound> = review.configurations(&format!("{sort}admissionpolicybindings"))?.into_iter().filter_map(bind).collect();
+    all.sort_by(|left, right| left.policy.0.name.cmp(&right.policy.0.name));
+    Ok(all)
+}
+
+impl Bound {
+    pub(super) fn policy(&self) -> &Terms {
+        &self.policy.1.0[0]
+    }
+
+    fn binding(&self) -> &Terms {
+        &self.binding.1.0[0]
+    }
+
+    fn row<'a>(&self, review: &'a Review<'_>, new: &Value, old: &Value) -> Option<&'a Arc<Kind>> {
+        self.policy().scope.row(&review.attributes, new, old).filter(|_| self.binding().scope.row(&review.attributes, new, old).is_some())
+    }
+
+    fn params(&self, review: &Review<'_>) -> Result<Vec<Arc<Value>>, ApiError> {
+        let found = self.policy().params(self.binding(), &review.namespace, review.snapshot, &review.server.registry);
+        found.or_else(|why| self.fail(review, format!("failed to configure binding: {why}")).map(|()| Vec::new()))
+    }
+
+    fn fail(&self, review: &Review<'_>, why: String) -> Result<(), ApiError> {
+        self.policy().failure(why).map_or(Ok(()), |denial| Err(self.refuse(review, denial)))
+    }
+
+    fn name(&self) -> String {
+        let sort = Some(&*self.policy.0.kind.kind).filter(|kind| kind.starts_with("Validating")).unwrap_or("policy");
+        format!("{sort} '{}' with binding '{}'", self.policy.0.name, self.binding.0.name)
+    }
+
+    fn refuse(&self, review: &Review<'_>, (reason, why): Denial) -> ApiError {
+        let message = format!("{} denied request: {why}", self.name());
+        let forbidden = review.forbidden(&message);
+        ApiError { reason, causes: vec![Cause { reason: String::new(), message, field: String::new() }], ..forbidden }
+    }
+}
+
+/// The object afterwards; `None` if the policy is not about it.
+pub(super) async fn mutate(review: &Review<'_>, bound: &Bound, new: &Value, old: &Value) -> Result<Option<Value>, ApiError> {
+    let Some(row) = bound.row(review, new, old).filter(|_| !new.is_null()) else { return Ok(None) };
+    let mut shown = review.show(row, new, old).await?;
+    for params in bound.params(review)? {
+        match review.evaluate(&shown, &params, |input| bound.policy().mutate(&shown.kind, input)) {
+            Ok(mutated) => shown.new = Cow::Owned(mutated),
+            Err(why) => bound.fail(review, why)?,
+        }
+    }
+    review.take_back(shown, new).await.map(Some)
+}
+
+pub(super) async fn validate(review: &Review<'_>, bound: &Bound, new: &Value, old: &Value) -> Result<(), ApiError> {
+    let Some(row) = bound.row(review, new, old) else { return Ok(()) };
+    let shown = review.show(row, new, old).await?;
+    let does = |action: &str| bound.binding().stated["validationActions"].as_array().is_some_and(|all| all.iter().any(|one| one == action));
+    for params in bound.params(review)? {
+        for denial in review.evaluate(&shown, &params, |input| bound.policy().validate(input)) {
+            if does("Audit") {
+                tracing::info!(policy = ?bound.name(), user = ?review.ctx.user.name, namespace = ?review.namespace, name = ?review.attributes.name, why = ?denial.1, "Audited a request");
+            }
+            if does("Warn") {
+                review.ctx.warn(format!("Validation failed for {}: {}", bound.name(), denial.1));
+            }
+            if does("Deny") {
+                return Err(bound.refuse(review, denial));
+            }
+        }
+    }
+    Ok(())
+}

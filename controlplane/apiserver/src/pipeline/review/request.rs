@@ -1,0 +1,175 @@
+//! A request as policies and webhooks are shown it.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use trierarch_api::admission::configuration::Configuration;
+use trierarch_api::admission::matching::Attributes;
+use trierarch_api::admission::policy::Input;
+use trierarch_api::{ApiError, GroupResource, Kind, Object, Snapshot as _};
+
+use crate::apiserver::ApiServer;
+use crate::identity::User;
+use crate::pipeline::{Ctx, scale};
+use crate::request::RequestInfo;
+use crate::versions;
+use crate::view::StoreSnapshot;
+
+const GROUP: &str = "admissionregistration.k8s.io";
+const PREFIX: &[u8] = b"admissionregistration.k8s.io/";
+
+/// What a request does, and to what.
+pub(crate) struct Subject<'a> {
+    pub operation: &'static str,
+    pub seen_as: &'a Arc<Kind>,
+    /// The row of the objects that the caller holds; of another resource for such as an Eviction.
+    pub held: &'a Kind,
+    pub subresource: &'a str,
+    pub namespace: &'a str,
+    pub name: &'a str,
+}
+
+pub(crate) struct Review<'a> {
+    pub(super) server: &'a ApiServer,
+    pub(super) ctx: &'a Ctx,
+    pub(super) snapshot: &'a StoreSnapshot,
+    pub(super) attributes: Attributes,
+    pub(super) namespace: String,
+    held: Kind,
+}
+
+/// The request in the version that one policy or webhook asks for.
+pub(super) struct Shown<'a> {
+    /// Of the two objects.
+    pub kind: Kind,
+    pub request: Value,
+    pub new: Cow<'a, Value>,
+    pub old: Cow<'a, Value>,
+}
+
+pub(super) type Configured = (Arc<Object>, Arc<Configuration>);
+
+impl<'a> Review<'a> {
+    pub(crate) fn is_configured(snapshot: &StoreSnapshot) -> bool {
+        snapshot.view.range(PREFIX, None).next().is_some()
+    }
+
+    /// `None` if nobody is to be asked. So it is for what a cluster needs to outlive a bad configuration, and to get rid of it.
+    pub(crate) fn of(server: &'a ApiServer, ctx: &'a Ctx, snapshot: &'a StoreSnapshot, subject: &Subject<'_>) -> Option<Self> {
+        let Subject { operation, seen_as, held, subresource, namespace, name } = *subject;
+        let is_heartbeat = seen_as.is(&GroupResource::new("coordination.k8s.io", "leases")) && ctx.user.node_name() == Some(name);
+        if seen_as.group == GROUP || is_heartbeat || (ctx.local && ctx.user.name == "system:apiserver") || !Self::is_configured(snapshot) {
+            return None;
+        }
+        let mut rows = vec![Arc::clone(seen_as)];
+        rows.extend(server.registry.versions(&seen_as.storage()));
+        let found = snapshot.get(&GroupResource::new("", "namespaces"), "", namespace).map(|found| found.value()).unwrap_or_default();
+        let attributes = Attributes { rows, subresource: subresource.to_owned(), operation, name: name.to_owned(), namespace: found };
+        Some(Self { server, ctx, snapshot, attributes, namespace: namespace.to_owned(), held: held.clone() })
+    }
+
+    /// By their names.
+    pub(super) fn configurations(&self, plural: &str) -> Result<Vec<Configured>, ApiError> {
+        let all = self.snapshot.list(&GroupResource { group: GROUP.into(), resource: plural.to_owned().into() }, None);
+        all.into_iter().map(|object| object.view().map(|view| (object, view)).map_err(ApiError::internal)).collect()
+    }
+
+    pub(super) fn forbidden(&self, why: &str) -> ApiError {
+        ApiError::forbidden(&self.attributes.rows[0].group_resource(), &self.attributes.name, why)
+    }
+
+    fn is_scale(&self) -> bool {
+        self.attributes.subresource == "scale"
+    }
+
+    fn kind_through(&self, row: &Kind) -> Kind {
+        match row {
+            _ if self.is_scale() => scale::row(),
+            row if row.storage() == self.held.storage() => row.clone(),
+            _ => self.held.clone(),
+        }
+    }
+
+    pub(super) async fn show<'b>(&self, row: &Kind, new: &'b Value, old: &'b Value) -> Result<Shown<'b>, ApiError> {
+        let kind = self.kind_through(row);
+        let [new, old] = if self.is_scale() {
+            [new, old].map(|object| Cow::Owned(scale::of(&self.held, object)))
+        } else {
+            [versions::value(self.server, &self.held, &kind, new).await?, versions::value(self.server, &self.held, &kind, old).await?]
+        };
+        Ok(Shown { kind, request: self.request(row), new, old })
+    }
+
+    /// What the caller's object becomes by a change of the one that was shown.
+    pub(super) async fn take_back(&self, mut shown: Shown<'_>, held: &Value) -> Result<Value, ApiError> {
+        if self.is_scale() {
+            return Ok(scale::with_replicas(&self.held, held, &shown.new));
+        }
+        shown.kind.fill(shown.new.to_mut());
+        Ok(versions::value(self.server, &shown.kind, &self.held, &shown.new).await?.into_owned())
+    }
+
+    /// An AdmissionRequest without its objects.
+    fn request(&self, row: &Kind) -> Value {
+        let Attributes { rows, subresource, operation, name, .. } = &self.attributes;
+        let mut request = json!({"operation": operation, "userInfo": self.ctx.user.to_json(), "dryRun": self.ctx.dry_run, "options": null});
+        for (kind_field, resource_field, row) in [("kind", "resource", row), ("requestKind", "requestResource", &rows[0])] {
+            let kind = self.kind_through(row);
+            request[kind_field] = json!({"group": kind.group, "version": kind.version, "kind": kind.kind});
+            request[resource_field] = json!({"group": row.group, "version": row.version, "resource": row.plural});
+        }
+        let namespace = if row.is(&GroupResource::new("", "namespaces")) { name } else { &self.namespace };
+        for (field, text) in [("subResource", subresource), ("requestSubResource", subresource), ("name", name), ("namespace", namespace)] {
+            if !text.is_empty() {
+                request[field] = text.as_str().into();
+            }
+        }
+        if *operation != "CONNECT" {
+            request["options"] =
+                json!({"apiVersion": "meta.k8s.io/v1", "kind": format!("{}{}Options", &operation[..1], operation[1..].to_lowercase())});
+        }
+        request
+    }
+
+    /// Runs expressions on what is shown.
+    pub(super) fn evaluate<T>(&self, shown: &Shown<'_>, params: &Value, run: impl FnOnce(Input<'_>) -> T) -> T {
+        let authorize = &|asked: &BTreeMap<String, String>| self.authorize(asked);
+        run(Input {
+            request: &shown.request,
+            object: &shown.new,
+            old: &shown.old,
+            namespace: &self.attributes.namespace,
+            params,
+            authorize,
+        })
+    }
+
+    fn authorize(&self, asked: &BTreeMap<String, String>) -> (bool, String) {
+        let text = |name: &str, own: &str| {
+            asked.get(name).map_or(if asked.contains_key("requestResource") { own } else { "" }, String::as_str).to_owned()
+        };
+        let info = RequestInfo {
+            is_resource: !asked.contains_key("path"),
+            path: text("path", ""),
+            verb: text("check", ""),
+            group: text("group", &self.attributes.rows[0].group),
+            resource: text("resource", &self.attributes.rows[0].plural),
+            subresource: text("subresource", &self.attributes.subresource),
+            namespace: text("namespace", &self.namespace),
+            name: text("name", &self.attributes.name),
+            ..RequestInfo::default()
+        };
+        let account = asked.get("serviceAccount").and_then(|account| account.split_once(':')).map(|(namespace, name)| {
+            User::new(
+                format!("system:serviceaccount:{namespace}:{name}"),
+                &["system:serviceaccounts", &format!("system:serviceaccounts:{namespace}")],
+            )
+        });
+        match self.server.decide(account.as_ref().unwrap_or(&self.ctx.user), &info) {
+            crate::authorize::Decision::Allow(why) => (true, why),
+            crate::authorize::Decision::NoOpinion(why) => (false, why),
+        }
+    }
+}

@@ -1,0 +1,79 @@
+//! One admission webhook, on one request.
+
+use std::borrow::Cow;
+use std::time::Duration;
+
+use base64::Engine as _;
+use serde_json::Value;
+use trierarch_api::admission::configuration::Terms;
+use trierarch_api::merge::json;
+use trierarch_api::{ApiError, decode};
+
+use super::request::{Review, Shown};
+use crate::webhook;
+
+/// What it was shown and its patch, if it was asked and has allowed the request.
+pub(super) async fn call<'a>(
+    review: &Review<'_>,
+    hook: &Terms,
+    new: &'a Value,
+    old: &'a Value,
+) -> Result<Option<(Shown<'a>, Vec<u8>)>, ApiError> {
+    let Some(row) = hook.scope.row(&review.attributes, new, old) else { return Ok(None) };
+    let (mut shown, name) = (review.show(row, new, old).await?, hook.text("name"));
+    match review.evaluate(&shown, &Value::Null, |input| hook.conditions_hold(input)) {
+        Ok(true) => {}
+        Err(why) if !hook.fails_open() => return Err(review.forbidden(&why)),
+        _ => return Ok(None),
+    }
+    let mut request = shown.request.take();
+    request["object"] = Value::clone(&shown.new);
+    request["oldObject"] = Value::clone(&shown.old);
+    let timeout = Duration::from_secs(hook.stated["timeoutSeconds"].as_u64().unwrap_or_default());
+    // a client cannot get past a webhook that fails open by giving its request no time
+    let answered = tokio::time::timeout(
+        review.ctx.deadline.left(),
+        webhook::review(review.server, &hook.stated, &webhook::ADMISSION, request, timeout),
+    );
+    let answered = answered.await.map_err(|_elapsed| {
+        ApiError::new(trierarch_api::Reason::Timeout, format!("Timeout: request did not complete while webhook {name:?} was called"))
+    })?;
+    let (patch, response) = match answered.and_then(|response| Ok((patch_of(&response)?, response))) {
+        Ok(answer) => answer,
+        Err(why) if hook.fails_open() => {
+            tracing::warn!(name, ?why, "Went on without a webhook");
+            return Ok(None);
+        }
+        Err(why) => return Err(ApiError::internal(format!("failed calling webhook {name:?}: {why}"))),
+    };
+    response["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).for_each(|text| review.ctx.warn(text));
+    if response["allowed"] == true { Ok(Some((shown, patch))) } else { Err(denial(name, &response["status"])) }
+}
+
+/// The object afterwards; `None` if the webhook was not asked.
+pub(super) async fn mutate(review: &Review<'_>, hook: &Terms, new: &Value, old: &Value) -> Result<Option<Value>, ApiError> {
+    let Some((mut shown, patch)) = call(review, hook, new, old).await? else { return Ok(None) };
+    if matches!(patch.trim_ascii(), b"" | b"[]" | b"null") {
+        return Ok(Some(new.clone()));
+    }
+    let patched = json::patch(&shown.new, &patch).and_then(|patched| decode::checked(&shown.kind, patched));
+    shown.new = Cow::Owned(
+        patched
+            .map_err(|error| ApiError::internal(format!("the patch of admission webhook {:?} does not apply: {error}", hook.text("name"))))?
+            .object,
+    );
+    review.take_back(shown, new).await.map(Some)
+}
+
+fn patch_of(response: &Value) -> Result<Vec<u8>, String> {
+    base64::engine::general_purpose::STANDARD
+        .decode(response["patch"].as_str().unwrap_or_default())
+        .map_err(|error| format!("received invalid webhook response: patch: {error}"))
+}
+
+fn denial(name: &str, status: &Value) -> ApiError {
+    let code = status["code"].as_u64().and_then(|code| u16::try_from(code).ok()).unwrap_or(0).max(400);
+    let why = ["message", "reason"].into_iter().find_map(|field| status[field].as_str().filter(|text| !text.is_empty()));
+    let end = why.map_or_else(|| " without explanation".to_owned(), |why| format!(": {why}"));
+    ApiError { message: format!("admission webhook {name:?} denied the request{end}"), ..ApiError::from_status(status, code) }
+}

@@ -1,0 +1,57 @@
+//! Policies and webhooks on what is no view of an object: connections, bindings, evictions, tokens.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use trierarch_api::schema::{self, Type};
+use trierarch_api::{ApiError, Kind, Subresource};
+
+use crate::call::Admitted;
+use crate::pipeline::review::{Review, Subject};
+use crate::pipeline::{Ctx, decode};
+use crate::request::Options;
+
+pub(crate) async fn judge(admitted: &Admitted<'_>, kind: &Arc<Kind>, which: Subresource) -> Result<(), ApiError> {
+    let Admitted { server, info, .. } = admitted;
+    let operation = match which {
+        Subresource::Attach | Subresource::Exec | Subresource::PortForward | Subresource::Proxy => "CONNECT",
+        Subresource::Binding | Subresource::Eviction | Subresource::Token if info.verb == "create" => "CREATE",
+        _ => return Ok(()),
+    };
+    let snapshot = server.snapshot();
+    if !Review::is_configured(&snapshot) {
+        return Ok(());
+    }
+    let (group, version, name) = crate::discovery::sub_kind(kind, which);
+    let held = &Kind { group: group.into(), version: version.into(), kind: name.into(), ..Kind::cluster("", "", "", "", "") };
+    let (mut ctx, mut object) = match operation {
+        // the query of a proxied request is not ours to read
+        "CONNECT" => (Ctx::new(admitted.user.clone(), "", &info.verb, &Options::default(), admitted.deadline)?, options(admitted, held)),
+        _ => (admitted.ctx()?, decode::any_body(admitted.call)?),
+    };
+    ctx.warnings = Arc::clone(&admitted.call.warnings);
+    trierarch_api::merge::json::merge(&mut object, &json!({"apiVersion": held.api_version(), "kind": held.kind}));
+    let subject = Subject { operation, seen_as: kind, held, subresource: which.as_str(), namespace: &info.namespace, name: &info.name };
+    match Review::of(server, &ctx, &snapshot, &subject) {
+        Some(review) => review.judge(&object, &Value::Null).await,
+        None => Ok(()),
+    }
+}
+
+/// Such as PodExecOptions, from the query.
+fn options(admitted: &Admitted<'_>, kind: &Kind) -> Value {
+    let (query, mut object) = (admitted.options, json!({}));
+    for field in &schema::of(kind).fields {
+        object[&*field.name] = match (&*field.name, &field.kind) {
+            ("path", _) => admitted.info.rest.as_str().into(),
+            (name, _) if query.get(name).is_none() => continue,
+            (name, Type::Bool) => query.flag(name).into(),
+            ("ports", _) => {
+                query.all("ports").iter().flat_map(|ports| ports.split(',')).filter_map(|port| port.parse::<u16>().ok()).collect()
+            }
+            (name, Type::List(_)) => query.all(name).into(),
+            (name, _) => query.text(name).into(),
+        };
+    }
+    object
+}

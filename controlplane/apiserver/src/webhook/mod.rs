@@ -1,0 +1,142 @@
+//! A review sent to a webhook, and its response. A URL is reached from this master, a Service through the agent of one of its pods.
+
+pub(crate) mod trust;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use http_body_util::{BodyExt as _, Full, Limited};
+use hyper_util::rt::TokioIo;
+use rustls_pki_types::ServerName;
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tokio_util::either::Either;
+use trierarch_api::formats::Url;
+
+use crate::apiserver::ApiServer;
+use crate::clock::Deadline;
+use crate::proxy::forward::{self, Backend};
+use crate::proxy::tunnel;
+use crate::webhook_pool::Connection;
+use crate::wire;
+
+/// Room for a patch that replaces all of the largest object, in base64.
+const ANSWER_BYTES_MAX: usize = 6 << 20;
+/// How long calls begin on a connection. It is closed after twice that, when the last one is over.
+const USED_FOR: Duration = Duration::from_secs(45);
+const SHOWN_BYTES_MAX: usize = 1024;
+
+pub(crate) type Failure = Box<dyn std::error::Error + Send + Sync>;
+
+pub(crate) struct Protocol {
+    group: &'static str,
+    kind: &'static str,
+    /// The field in which a webhook lists the versions that it speaks.
+    versions: &'static str,
+}
+
+pub(crate) const ADMISSION: Protocol = Protocol { group: "admission.k8s.io", kind: "AdmissionReview", versions: "admissionReviewVersions" };
+pub(crate) const CONVERSION: Protocol =
+    Protocol { group: "apiextensions.k8s.io", kind: "ConversionReview", versions: "conversionReviewVersions" };
+
+/// The `response` to a `request`, or why there is none.
+pub(crate) fn review<'a>(
+    server: &'a ApiServer,
+    hook: &'a Value,
+    protocol: &'a Protocol,
+    mut request: Value,
+    timeout: Duration,
+) -> BoxFuture<'a, Result<Value, String>> {
+    Box::pin(async move {
+        let spoken = hook[protocol.versions]
+            .as_array()
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_str)
+            .find(|version| matches!(*version, "v1" | "v1beta1"));
+        let (version, uid) = (format!("{}/{}", protocol.group, spoken.unwrap_or("v1")), uuid::Uuid::new_v4().to_string());
+        request["uid"] = uid.as_str().into();
+        let mut review = json!({"apiVersion": version, "kind": protocol.kind});
+        review["request"] = request;
+        let (config, body) = (&hook["clientConfig"], wire::to_bytes(&review.take()));
+        let url = format!("{}?timeout={}s", url_of(config), timeout.as_millis().div_ceil(1000));
+        let answer = tokio::time::timeout(timeout, post(server, config, &url, body))
+            .await
+            .unwrap_or_else(|_| Err("context deadline exceeded".into()));
+        let answer = answer.map_err(|why| format!("failed to call webhook: Post {url:?}: {why}"))?;
+        let (mut answer, _) = trierarch_api::decode::parse(&answer).map_err(|error| format!("failed to call webhook: {error}"))?;
+        let wrong = match spoken {
+            _ if !answer["response"].is_object() => "webhook response was absent".to_owned(),
+            Some("v1") if answer["apiVersion"] != version || answer["kind"] != protocol.kind => {
+                format!("expected webhook response of {version}, Kind={}", protocol.kind)
+            }
+            Some("v1") if answer["response"]["uid"] != uid => format!("expected response.uid={uid:?}"),
+            _ => return Ok(answer["response"].take()),
+        };
+        Err(format!("received invalid webhook response: {wrong}"))
+    })
+}
+
+fn url_of(config: &Value) -> String {
+    let [name, namespace, path] = ["name", "namespace", "path"].map(|field| config["service"][field].as_str().unwrap_or_default());
+    let of_service = || format!("https://{name}.{namespace}.svc:{}/{}", config["service"]["port"], path.trim_start_matches('/'));
+    config["url"].as_str().map_or_else(of_service, str::to_owned)
+}
+
+async fn post(server: &ApiServer, config: &Value, url: &str, body: Bytes) -> Result<Bytes, Failure> {
+    let url = Url::parse(url).ok_or("invalid URL")?;
+    let _turn = server.webhooks.turn(url.host).await.ok_or("too many calls wait for this webhook")?;
+    let backend = match ["namespace", "name"].map(|field| config["service"][field].as_str()) {
+        [Some(namespace), Some(name)] => Some(forward::service(&server.snapshot(), namespace, name, url.port, true)?),
+        _ => None,
+    };
+    let bundle = config["caBundle"].as_str().unwrap_or_default();
+    let key = format!("{} {backend:?} {bundle}", url.host);
+    let mut idle = server.webhooks.take(&key);
+    loop {
+        let (was_idle, mut connection) = match idle.take() {
+            Some(connection) => (true, connection),
+            None => (false, connect(server, &url, backend.as_ref(), bundle, key.clone()).await?),
+        };
+        let request = hyper::Request::post(format!("/{}?{}", url.path.trim_start_matches('/'), url.query)).header("host", url.host);
+        let request =
+            request.header("content-type", "application/json").header("accept", "application/json, */*").body(Full::new(body.clone()))?;
+        let sent = match connection.sender.ready().await {
+            Ok(()) => connection.sender.send_request(request).await,
+            Err(closed) => Err(closed),
+        };
+        let (head, answer) = match sent {
+            // the webhook may have closed it just now
+            Err(_) if was_idle => continue,
+            sent => sent?.into_parts(),
+        };
+        let answer = Limited::new(answer, ANSWER_BYTES_MAX).collect().await?.to_bytes();
+        server.webhooks.keep(connection);
+        if !head.status.is_success() {
+            return Err(format!(
+                "the server answered {}: {:?}",
+                head.status,
+                String::from_utf8_lossy(&answer[..answer.len().min(SHOWN_BYTES_MAX)])
+            )
+            .into());
+        }
+        return Ok(answer);
+    }
+}
+
+async fn connect(server: &ApiServer, url: &Url<'_>, backend: Option<&Backend>, bundle: &str, key: String) -> Result<Connection, Failure> {
+    let connector = tokio_rustls::TlsConnector::from(trust::client_config(bundle)?);
+    let stream = if let Some(Backend::Tunnelled { through, host, port, .. }) = backend {
+        Either::Left(tunnel::open(server, through, host, *port).await?)
+    } else {
+        let port = if url.port.is_empty() { 443 } else { url.port.parse()? };
+        let tcp = TcpStream::connect((url.name, port)).await.map_err(|error| format!("dial tcp {}: {error}", url.host))?;
+        tcp.set_nodelay(true)?;
+        Either::Right(tcp)
+    };
+    let stream = connector.connect(ServerName::try_from(url.name.to_owned())?, stream).await.map_err(|error| format!("tls: {error}"))?;
+    let (sender, driver) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
+    tokio::spawn(tokio::time::timeout(USED_FOR * 2, driver));
+    Ok(Connection { key, sender, until: Deadline::after(USED_FOR) })
+}

@@ -1,0 +1,72 @@
+//! Whose certificate a webhook may show: one signed by its `caBundle`, or one that is in it. Go takes the latter even if it is an authority's, which
+//! is what `openssl req -x509` makes; the library alone does not.
+
+use std::sync::{Arc, LazyLock};
+
+use base64::Engine as _;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_name};
+use rustls::server::ParsedCertificate;
+use rustls::{ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use rustls_pki_types::pem::PemObject as _;
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+
+static OF_THE_MACHINE: LazyLock<Vec<CertificateDer<'static>>> = LazyLock::new(|| rustls_native_certs::load_native_certs().certs);
+
+/// Without a bundle, the machine's authorities count.
+pub(crate) fn client_config(bundle: &str) -> Result<Arc<ClientConfig>, Box<dyn std::error::Error + Send + Sync>> {
+    let pem = base64::engine::general_purpose::STANDARD.decode(bundle)?;
+    let listed: Vec<_> = CertificateDer::pem_slice_iter(&pem).map_while(Result::ok).collect();
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(if pem.is_empty() { OF_THE_MACHINE.clone() } else { listed.clone() });
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let signed = WebPkiServerVerifier::builder_with_provider(roots.into(), Arc::clone(&provider)).build();
+    let verifier =
+        Bundle { listed, signed: signed.map_err(|_none| "unable to load root certificates: unable to parse bytes as PEM block")? };
+    let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+    Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth().into())
+}
+
+#[derive(Debug)]
+struct Bundle {
+    listed: Vec<CertificateDer<'static>>,
+    signed: Arc<WebPkiServerVerifier>,
+}
+
+impl ServerCertVerifier for Bundle {
+    fn verify_server_cert(
+        &self,
+        shown: &CertificateDer<'_>,
+        chain: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        if self.listed.contains(shown) && x509_parser::parse_x509_certificate(shown).is_ok_and(|(_, parsed)| parsed.validity().is_valid()) {
+            return verify_server_name(&ParsedCertificate::try_from(shown)?, name).map(|()| ServerCertVerified::assertion());
+        }
+        self.signed.verify_server_cert(shown, chain, name, ocsp, now)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.signed.verify_tls12_signature(message, shown, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        shown: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        self.signed.verify_tls13_signature(message, shown, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.signed.supported_verify_schemes()
+    }
+}

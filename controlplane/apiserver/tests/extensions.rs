@@ -1,0 +1,156 @@
+//! Webhooks that fail, and definitions that race or are large. What goes well is compared with Kubernetes in `recorded`.
+
+mod support;
+
+use futures::future::join_all;
+use serde_json::{Value, json};
+use support::Standalone;
+use support::client::{Client, Who, lines, whole};
+use support::webhook::Webhook;
+use trierarch_api::protobuf;
+
+const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+const HOOKS: &str = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations";
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+
+async fn send(client: &Client, method: &str, path: &str, body: Value) -> (u16, Value) {
+    let media = if method == "PATCH" { "application/apply-patch+yaml" } else { "application/json" };
+    let response = client
+        .send(Who::Admin, method, path, &[("content-type".to_owned(), media.to_owned())], body.to_string().into())
+        .await
+        .expect("an answer");
+    (response.status().as_u16(), serde_json::from_slice(&whole(response).await.expect("a body")).unwrap_or_default())
+}
+
+async fn make(client: &Client, path: &str, body: Value) -> Value {
+    let (code, made) = send(client, "POST", path, body).await;
+    assert_eq!(code, 201, "{made}");
+    made
+}
+
+/// For everything that has its name as a label.
+fn configuration(name: &str, config: &Value, policy: &str, seconds: u32) -> Value {
+    json!({"metadata": {"name": name}, "webhooks": [{
+        "name": "hook.example.org", "clientConfig": config, "failurePolicy": policy, "timeoutSeconds": seconds, "sideEffects": "None",
+        "admissionReviewVersions": ["v1"], "objectSelector": {"matchLabels": {"for": name}},
+        "rules": [{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*"]}],
+    }]})
+}
+
+fn map(label: &str) -> Value {
+    json!({"metadata": {"generateName": "m", "labels": {"for": label}}, "data": {"a": "b"}})
+}
+
+fn definition(plural: &str, kind: &str, spec: &Value) -> Value {
+    let version = |name: &str| json!({"name": name, "served": true, "storage": name == "v1", "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}}});
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": format!("{plural}.example.org")},
+        "spec": {"group": "example.org", "scope": "Cluster", "names": {"plural": plural, "kind": kind}, "versions": [version("v1"), version("v2")]},
+    })
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_webhook_that_fails_is_named_with_the_cause_or_passed_over() {
+    let dir = tempfile::tempdir().unwrap();
+    let (server, webhook, other) = (Standalone::start(dir.path(), 0).await, Webhook::start().await, Webhook::start().await);
+    let client = &Client::of(&server);
+    let at = |path: &str| json!({"url": format!("{}/{path}", webhook.url), "caBundle": webhook.bundle});
+    for (name, config, cause, when_ignored) in [
+        ("hang", at("hang"), "context deadline exceeded", 201),
+        ("nonsense", at("nonsense"), "json parse error", 201),
+        ("list", at("list"), "webhook response was absent", 201),
+        ("megabytes", at("megabytes"), "length limit exceeded", 201),
+        ("other-uid", at("other-uid"), "expected response.uid", 201),
+        ("stranger", json!({"url": other.url, "caBundle": webhook.bundle}), "invalid peer certificate", 201),
+        ("placeholder", json!({"url": webhook.url, "caBundle": "Cg=="}), "unable to load root certificates", 201),
+        ("away", json!({"service": {"namespace": "default", "name": "away"}}), r#""away" not found"#, 201),
+        ("spoil", at("spoil"), "does not apply", 500),
+        ("move", at("move"), "does not match the namespace", 400),
+    ] {
+        let (ignored, seconds) = (format!("{name}-ignored"), if name == "hang" { 1 } else { 30 });
+        make(client, HOOKS, configuration(name, &config, "Fail", seconds)).await;
+        make(client, HOOKS, configuration(&ignored, &config, "Ignore", seconds)).await;
+        let (_, refusal) = send(client, "POST", MAPS, map(name)).await;
+        assert!(refusal["message"].as_str().unwrap_or_default().contains(cause), "{name}: {refusal}");
+        assert_eq!(send(client, "POST", MAPS, map(&ignored)).await.0, when_ignored, "{name}");
+    }
+    assert_eq!(send(client, "POST", &format!("{MAPS}?timeout=200ms"), map("hang-ignored")).await.0, 504);
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_webhook_that_hangs_holds_up_only_what_it_matches() {
+    let dir = tempfile::tempdir().unwrap();
+    let (server, mut stuck, sound) = (Standalone::start(dir.path(), 0).await, Webhook::start().await, Webhook::start().await);
+    let client = &Client::of(&server);
+    let mut hanging = configuration("stuck", &json!({"url": format!("{}/hang", stuck.url), "caBundle": stuck.bundle}), "Fail", 30);
+    hanging["metadata"]["labels"] = json!({"for": "stuck"});
+    make(client, HOOKS, hanging).await;
+    make(client, HOOKS, configuration("sound", &json!({"url": format!("{}/append/x", sound.url), "caBundle": sound.bundle}), "Fail", 30))
+        .await;
+    let meanwhile = async {
+        stuck.connections.wait_for(|count| *count == 100).await.unwrap();
+        assert!(send(client, "POST", MAPS, map("stuck")).await.1["message"].to_string().contains("too many calls wait"));
+        for _ in 0..5 {
+            assert_eq!(make(client, MAPS, map("sound")).await["data"]["trail"], "x");
+        }
+        assert_eq!(*sound.connections.borrow(), 1);
+        assert_eq!(send(client, "DELETE", &format!("{HOOKS}/stuck"), json!({})).await.0, 200, "although it matches itself");
+    };
+    tokio::select! {
+        answers = join_all((0..100).map(|_| send(client, "POST", MAPS, map("stuck")))) => panic!("{:?}", answers[0]),
+        () = meanwhile => {}
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_name_goes_to_one_definition_and_never_from_a_built_in_kind() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Standalone::start(dir.path(), 0).await;
+    let (client, text) = (&Client::of(&server), json!({"type": "string"}));
+    let made = join_all((0..20).map(|number| make(client, DEFINITIONS, definition(&format!("things{number}"), "Thing", &text)))).await;
+    assert_eq!(made.iter().filter(|made| made["status"]["acceptedNames"]["kind"] == "Thing").count(), 1);
+
+    let mut usurper = definition("leases", "Other", &text);
+    usurper["metadata"] = json!({"name": "leases.coordination.k8s.io", "annotations": {"api-approved.kubernetes.io": "unapproved"}});
+    usurper["spec"]["group"] = "coordination.k8s.io".into();
+    let mut usurper = make(client, DEFINITIONS, usurper).await;
+    assert_eq!(usurper["status"]["conditions"][0]["reason"], "PluralConflict");
+    usurper["status"]["conditions"] = json!([{"type": "Established", "status": "True"}]);
+    assert_eq!(send(client, "PUT", &format!("{DEFINITIONS}/leases.coordination.k8s.io/status"), usurper).await.0, 200);
+    assert_eq!(send(client, "GET", "/apis/coordination.k8s.io/v1/leases", Value::Null).await.1["kind"], "LeaseList");
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_definition_is_applied_and_its_objects_are_paged_and_watched_in_another_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = Standalone::start(dir.path(), 0).await;
+    let client = &Client::of(&server);
+    let list = json!({"type": "array", "description": "x".repeat(300), "items": {"type": "object", "additionalProperties": true}});
+    let spec = json!({"type": "object", "properties": (0..1500).map(|number| (format!("f{number}"), list.clone())).collect::<Value>()});
+    let large = definition("things", "Thing", &spec);
+    assert!(large.to_string().len() > 1 << 20);
+    assert!(protobuf::to_json(&protobuf::to_bytes(&large).unwrap()).unwrap() == large);
+    for code in [201, 200] {
+        assert_eq!(send(client, "PATCH", &format!("{DEFINITIONS}/things.example.org?fieldManager=a"), large.clone()).await.0, code);
+    }
+    let names: Vec<String> = (100..180).map(|number| format!("t{number}")).collect();
+    for name in &names {
+        make(client, "/apis/example.org/v1/things", json!({"apiVersion": "example.org/v1", "kind": "Thing", "metadata": {"name": name}}))
+            .await;
+    }
+    let (mut listed, mut token) = (Vec::new(), String::new());
+    for _ in 0..3 {
+        let (_, page) = send(client, "GET", &format!("/apis/example.org/v2/things?limit=30&continue={token}"), Value::Null).await;
+        listed.extend(page["items"].as_array().unwrap().clone());
+        page["metadata"]["continue"].as_str().unwrap_or_default().clone_into(&mut token);
+    }
+    let watch = client.send(Who::Admin, "GET", "/apis/example.org/v2/things?watch=1", &[], bytes::Bytes::new()).await.unwrap();
+    let watched: Vec<Value> =
+        lines(watch, names.len()).await.unwrap().iter().map(|line| line.parse::<Value>().unwrap()["object"].take()).collect();
+    assert_eq!(watched, listed);
+    assert!(listed.iter().zip(&names).all(|(item, name)| item["metadata"]["name"] == *name && item["apiVersion"] == "example.org/v2"));
+    server.stop().await;
+}

@@ -1,0 +1,79 @@
+//! CustomResourceDefinitions: one that is deleted takes its objects along, and one that waits for a name gets it when it is free.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use trierarch_api::custom::definition::Definition;
+use trierarch_api::custom::status::{Taken, settle};
+use trierarch_api::custom::{DEFINITIONS, FINALIZER};
+use trierarch_api::snapshot::Change;
+use trierarch_api::{GroupResource, Object, ObjectKey, Registry, Snapshot};
+
+use crate::action::{Action, Plan, StatusWrite};
+use crate::runner::{Context, Controller};
+
+/// Each deletion wakes the controller for the next ones.
+const DELETES_AT_ONCE: usize = 500;
+
+/// Keys are definitions.
+pub struct Definitions(pub Arc<Registry>);
+
+fn needs_a_look(definition: &Object) -> bool {
+    definition.deletion_timestamp.is_some()
+        || definition.view::<Definition>().is_ok_and(|head| head.spec.names != head.status.accepted_names)
+}
+
+impl Definitions {
+    fn clean_up(&self, definition: &Object, view: &dyn Snapshot) -> Vec<Action> {
+        let (plural, group) = definition.name.split_once('.').unwrap_or_default();
+        let resource = GroupResource { group: group.to_owned().into(), resource: plural.to_owned().into() };
+        // a definition may have the name of a built-in resource, whose objects are not its own
+        let objects =
+            if self.0.by_storage(&resource).is_some_and(|row| row.custom.is_some()) { view.list(&resource, None) } else { Vec::new() };
+        if objects.is_empty() {
+            let others: Vec<&String> = definition.finalizers.iter().filter(|name| *name != FINALIZER).collect();
+            return vec![Action::merge(definition, json!({"metadata": {"finalizers": others}}))];
+        }
+        objects
+            .iter()
+            .filter(|object| object.deletion_timestamp.is_none())
+            .take(DELETES_AT_ONCE)
+            .map(|object| Action::delete(object))
+            .collect()
+    }
+}
+
+impl Controller for Definitions {
+    fn name(&self) -> &'static str {
+        "crd-finalizer"
+    }
+
+    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+        view.list(&DEFINITIONS, None).iter().filter(|definition| needs_a_look(definition)).map(|definition| definition.key()).collect()
+    }
+
+    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+        if change.resource == DEFINITIONS {
+            keys.extend(self.all(view));
+        } else if change.new.as_ref().is_none_or(|new| new.deletion_timestamp.is_some()) {
+            keys.extend(
+                view.get(&DEFINITIONS, "", &change.resource.to_string())
+                    .filter(|definition| needs_a_look(definition))
+                    .map(|definition| definition.key()),
+            );
+        }
+    }
+
+    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+        let mut plan = Plan::nothing();
+        let Some(definition) = context.view.get(&DEFINITIONS, "", &key.name) else { return plan };
+        if definition.deletion_timestamp.is_none() {
+            let mut settled: Value = Arc::unwrap_or_clone(definition.value());
+            settle(&mut settled, &Taken::beside(&key.name, context.view, &self.0), context.now);
+            plan.status = StatusWrite::if_changed(&definition, &settled["status"]);
+        } else if definition.finalizers.iter().any(|name| name == FINALIZER) {
+            plan.actions = self.clean_up(&definition, context.view);
+        }
+        plan
+    }
+}

@@ -1,0 +1,78 @@
+//! What installing an operator needs of the leader's controllers, and of every master.
+
+use anyhow::{Result, ensure};
+use serde_json::{Value, json};
+use trierarch_integration::cluster::{Cluster, fail};
+use trierarch_integration::wait::until;
+
+use crate::TIMEOUT;
+
+fn definition(plural: &str) -> Value {
+    let size = json!({"type": "integer", "default": 3, "description": "How many there are."});
+    json!({
+        "apiVersion": "apiextensions.k8s.io/v1", "kind": "CustomResourceDefinition", "metadata": {"name": format!("{plural}.example.org")},
+        "spec": {"group": "example.org", "scope": "Namespaced", "names": {"plural": plural, "kind": "Crate"}, "versions": [{
+            "name": "v1", "served": true, "storage": true, "schema": {"openAPIV3Schema": {"type": "object", "properties": {"size": size}}},
+        }]},
+    })
+}
+
+fn says(cluster: &Cluster, arguments: &[&str], part: &str) -> Result<()> {
+    let look = || {
+        let said = cluster.kubectl(arguments).unwrap_or_else(|error| format!("{error:#}"));
+        ensure!(said.contains(part), "{said}");
+        Ok(())
+    };
+    until(part, TIMEOUT, look).map(drop)
+}
+
+pub(crate) fn a_definition_comes_and_goes(cluster: &Cluster) -> Result<()> {
+    cluster.create(&definition("crates"))?;
+    for master in cluster.masters()? {
+        ensure!(
+            cluster.kubectl(&["--server", &cluster.server(&master)?, "get", "--raw", "/apis/example.org/v1/crates"])?.contains("CrateList")
+        );
+    }
+    cluster.create(&definition("boxes"))?;
+    says(cluster, &["explain", "crates.size"], "How many there are.")?;
+    cluster.create(&json!({"apiVersion": "example.org/v1", "kind": "Crate", "metadata": {"name": "a"}}))?;
+    let made = cluster.get(&["crate", "a"])?;
+    ensure!(made["size"] == 3, "{made}");
+    let owner = json!({"apiVersion": "example.org/v1", "kind": "Crate", "name": "a", "uid": made["metadata"]["uid"]});
+    cluster.create(&json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "of-a-crate", "ownerReferences": [owner]}}))?;
+    fail(&mut cluster.kubectl_command(&["get", "--raw", "/apis/example.org/v1/boxes"]))?;
+
+    cluster.kubectl(&["delete", "crd", "crates.example.org", "--timeout=60s"])?;
+    says(cluster, &["get", "configmap", "of-a-crate"], "NotFound")?;
+    says(cluster, &["get", "--raw", "/apis/example.org/v1/boxes"], "CrateList")?;
+    cluster.kubectl(&["delete", "crd", "boxes.example.org", "--timeout=60s"]).map(drop)
+}
+
+pub(crate) fn an_account_gets_its_token_and_rules(cluster: &Cluster) -> Result<()> {
+    cluster.create(&json!({
+        "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "rules": [{"apiGroups": ["example.org"], "resources": ["crates"], "verbs": ["get"]}],
+        "metadata": {"name": "crates", "labels": {"rbac.authorization.k8s.io/aggregate-to-view": "true"}},
+    }))?;
+    says(cluster, &["get", "clusterrole", "admin", "-o", "json"], "crates")?;
+    let metadata = json!({"name": "robot", "annotations": {"kubernetes.io/service-account.name": "robot"}});
+    cluster.create(&json!({"apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token", "metadata": metadata}))?;
+    cluster.kubectl(&["create", "serviceaccount", "robot"])?;
+    let (token, _) =
+        until("a token", TIMEOUT, || cluster.kubectl(&["get", "secret", "robot", "-o", "go-template={{base64decode .data.token}}"]))?;
+    let server = cluster.server(&cluster.leader()?)?;
+    let who = ["--kubeconfig=/dev/null", "--insecure-skip-tls-verify", "--server", &server, "--token", &token, "get", "nodes"];
+    says(cluster, &who, "system:serviceaccount:default:robot")?;
+    cluster.kubectl(&["delete", "serviceaccount", "robot"])?;
+    says(cluster, &["get", "secret", "robot"], "NotFound")
+}
+
+pub(crate) fn an_extension_server_is_away(cluster: &Cluster) -> Result<()> {
+    cluster.create(&json!({
+        "apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": {"name": "v1.away.example.org"},
+        "spec": {"group": "away.example.org", "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1, "service": {"namespace": "default", "name": "away"}},
+    }))?;
+    says(cluster, &["get", "apiservices"], "False (ServiceNotFound)")?;
+    says(cluster, &["get", "--raw", "/apis"], "away.example.org/v1")?;
+    says(cluster, &["get", "--raw", "/apis/away.example.org/v1/things"], "ServiceUnavailable")?;
+    cluster.kubectl(&["delete", "apiservice", "v1.away.example.org"]).map(drop)
+}
