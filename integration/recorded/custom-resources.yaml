@@ -85,6 +85,9 @@ steps:
     body: {apiVersion: apps.example.org/v1, kind: Widget, metadata: {name: a}, spec: {ports: [{name: c}], tags: [u], free: {x: {z: 1}}}}
   - {do: "PATCH ${widgets}/a?fieldManager=other", type: *apply, body: {apiVersion: apps.example.org/v1, kind: Widget, metadata: {name: a}, spec: {share: 3}}}
   - {do: "PATCH ${widgets}/c?fieldManager=other", type: *apply, body: {apiVersion: apps.example.org/v1, kind: Widget, metadata: {name: c}, spec: {id: cc, mode: "off", size: 0}}}
+  - do: PATCH ${widgets}/d?fieldManager=other&fieldValidation=Strict
+    type: *apply
+    text: "apiVersion: apps.example.org/v1\nkind: Widget\nmetadata: {name: d}\nspec: {id: aa, id: bb}"
   - {do: "GET ${widgets}?fieldSelector=spec.mode=off", leave: *list}
   - {do: "GET ${widgets}?fieldSelector=spec.id=cc"}
   - {do: "GET ${widgets}?includeObject=None", accept: application/json;as=Table;g=meta.k8s.io;v=v1}

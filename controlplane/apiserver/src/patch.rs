@@ -79,8 +79,18 @@ pub(crate) fn way(admitted: &Admitted<'_>, ctx: &Ctx) -> Result<Type, ApiError> 
 ///
 /// # Errors
 /// 400, 413
-pub(crate) fn config(body: &[u8]) -> Result<Value, ApiError> {
-    trierarch_api::decode::parse_yaml(body, "error decoding patch: error converting YAML to JSON: ")
+pub(crate) fn config(ctx: &Ctx, body: &[u8]) -> Result<Value, ApiError> {
+    let (config, twice) = trierarch_api::decode::parse_yaml_strictly(body, "error decoding patch: error converting YAML to JSON: ")?;
+    match ctx.validation {
+        FieldValidation::Strict if !twice.is_empty() => {
+            let why =
+                format!("error strict decoding YAML: error converting YAML to JSON: yaml: unmarshal errors:\n  {}", twice.join("\n  "));
+            return Err(ApiError::bad_request(why));
+        }
+        FieldValidation::Warn => twice.into_iter().for_each(|text| ctx.warn(text)),
+        _ => {}
+    }
+    Ok(config)
 }
 
 /// The function from an object to the patched one.
@@ -118,7 +128,7 @@ pub fn change<'a>(
             }
             patch
         }
-        Type::Apply => config(body)?,
+        Type::Apply => config(ctx, body)?,
     };
     Ok(move |old: Option<&Value>| {
         let value = match way {

@@ -633,8 +633,15 @@ pub fn parse(body: &[u8]) -> Result<(Value, Vec<String>), ApiError> {
 /// # Errors
 /// As [`parse`].
 pub fn parse_yaml(body: &[u8], before: &str) -> Result<Value, ApiError> {
-    let read = yaml::read(body);
-    read.map(|(value, _)| value).map_err(|error| error.refuse(|why| ApiError::bad_request(format!("{before}{why}"))))
+    parse_yaml_strictly(body, before).map(|(value, _)| value)
+}
+
+/// [`parse_yaml`], and the keys that are there twice.
+///
+/// # Errors
+/// As [`parse`].
+pub fn parse_yaml_strictly(body: &[u8], before: &str) -> Result<(Value, Vec<String>), ApiError> {
+    yaml::read(body).map_err(|error| error.refuse(|why| ApiError::bad_request(format!("{before}{why}"))))
 }
 
 /// [`parse`] with a budget that serves for more than this text.

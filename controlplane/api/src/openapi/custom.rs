@@ -20,8 +20,12 @@ pub(super) fn names(row: &Kind) -> [String; 2] {
 pub(super) fn definitions(row: &Kind, custom: &Custom, form: Form, frame: &Value) -> [(String, Value); 2] {
     let [name, list_name] = names(row);
     let mut own = custom.json_schema();
-    add_frame(&mut own, "ObjectMeta", form, frame);
-    publish(&mut own, form, frame);
+    if form == Form::Two && flag(&own, "x-kubernetes-preserve-unknown-fields") {
+        own = json!({});
+    } else {
+        add_frame(&mut own, "ObjectMeta", form, frame);
+        publish(&mut own, form, frame);
+    }
     let mut list =
         json!({"type": "object", "required": ["items"], "properties": {"items": {"type": "array", "items": form.reference(&name)}}});
     add_frame(&mut list, "ListMeta", form, frame);

@@ -32,7 +32,7 @@ pub(crate) async fn request(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Result
         let way = patch::way(admitted, &ctx)?;
         let body = admitted.call.body.clone();
         if way == Type::Apply {
-            let config = patch::config(&body)?;
+            let config = patch::config(&ctx, &body)?;
             put(admitted.server, &ctx, kind, &info.namespace, &info.name, &Change::Applied(&config)).await?
         } else {
             let change = |scale: &Value| {
