@@ -84,7 +84,7 @@ pub(crate) fn config(ctx: &Ctx, body: &[u8]) -> Result<Value, ApiError> {
     match ctx.validation {
         FieldValidation::Strict if !twice.is_empty() => {
             let why =
-                format!("error strict decoding YAML: error converting YAML to JSON: yaml: unmarshal errors:\n  {}", twice.join("\n  "));
+                format!("error strict decoding patch: error converting YAML to JSON: yaml: unmarshal errors:\n  {}", twice.join("\n  "));
             return Err(ApiError::bad_request(why));
         }
         FieldValidation::Warn => twice.into_iter().for_each(|text| ctx.warn(text)),

@@ -7,9 +7,10 @@ use trierarch_api::custom::definition::Definition;
 use trierarch_api::custom::status::{Taken, settle};
 use trierarch_api::custom::{DEFINITIONS, FINALIZER};
 use trierarch_api::snapshot::Change;
-use trierarch_api::{GroupResource, Object, ObjectKey, Registry, Snapshot};
+use trierarch_api::{GroupResource, Object, ObjectKey, Registry, Snapshot, Subresource};
 
 use crate::action::{Action, Plan, StatusWrite};
+use crate::cluster::PatchKind;
 use crate::runner::{Context, Controller};
 
 /// Each deletion wakes the controller for the next ones.
@@ -32,7 +33,9 @@ impl Definitions {
             if self.0.by_storage(&resource).is_some_and(|row| row.custom.is_some()) { view.list(&resource, None) } else { Vec::new() };
         if objects.is_empty() {
             let others: Vec<&String> = definition.finalizers.iter().filter(|name| *name != FINALIZER).collect();
-            return vec![Action::merge(definition, json!({"metadata": {"finalizers": others}}))];
+            let patch = json!({"metadata": {"finalizers": others, "resourceVersion": definition.resource_version.to_string()}});
+            // through the status, as upstream: a policy that guards a definition against changes does not keep it for ever
+            return vec![Action::Patch { key: definition.key(), kind: PatchKind::Merge, patch, subresource: Some(Subresource::Status) }];
         }
         objects
             .iter()
