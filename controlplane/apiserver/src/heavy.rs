@@ -3,6 +3,7 @@
 //! A hop between threads costs tens of microseconds, so small requests, which are nearly all, stay where they are. The threads begin with the
 //! first heavy request; there are as many as cores, and what is worked on at once is bounded by the size of what was sent.
 
+use std::cell::RefCell;
 use std::future::Future;
 use std::io;
 use std::sync::{Arc, OnceLock};
@@ -10,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::{Semaphore, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use trierarch_api::ApiError;
 
 use crate::clock::Deadline;
@@ -20,17 +21,25 @@ use crate::flow;
 pub(crate) const HEAVY_BYTES: usize = 32 * 1024;
 /// What is worked on at once: objects take many times their size while they are changed.
 const ROOM_BYTES: usize = 4 << 20;
+/// Beside that, what waits for a webhook or an extension server.
+const WAITING_BYTES: usize = 16 << 20;
 const THREADS_MAX: usize = 16;
+
+tokio::task_local! {
+    /// The room that the work of this task has.
+    static TAKEN: RefCell<OwnedSemaphorePermit>;
+}
 
 /// Threads for heavy work.
 pub(crate) struct Heavy {
     runtime: OnceLock<Option<Runtime>>,
     room: Arc<Semaphore>,
+    waiting: Arc<Semaphore>,
 }
 
 impl Default for Heavy {
     fn default() -> Self {
-        Self { runtime: OnceLock::new(), room: Arc::new(Semaphore::new(ROOM_BYTES)) }
+        Self { runtime: OnceLock::new(), room: Arc::new(Semaphore::new(ROOM_BYTES)), waiting: Arc::new(Semaphore::new(WAITING_BYTES)) }
     }
 }
 
@@ -57,14 +66,20 @@ impl Heavy {
         let room = Arc::clone(&self.room).acquire_many_owned(bytes);
         let room = tokio::time::timeout(deadline.left(), room).await.ok().and_then(Result::ok).ok_or_else(flow::too_many)?;
         let Some(runtime) = self.runtime() else { return Ok(work.await) };
-        let work = async move {
-            let result = work.await;
-            drop(room);
-            result
-        };
+        let work = TAKEN.scope(RefCell::new(room), work);
         // a client that goes away takes its work along
         let mut work = Abandoned(runtime.spawn(work));
         (&mut work.0).await.map_err(|_panic| bug())
+    }
+
+    /// Work that is about to wait for another server leaves its room to others, of which that server's own requests may be one.
+    pub(crate) fn step_aside(&self) {
+        let _light_work_has_no_room = TAKEN.try_with(|taken| {
+            let bytes = u32::try_from(taken.borrow().num_permits()).unwrap_or(u32::MAX);
+            if let Ok(place) = Arc::clone(&self.waiting).try_acquire_many_owned(bytes) {
+                *taken.borrow_mut() = place;
+            }
+        });
     }
 
     /// Pieces made by those threads, a little ahead of who reads them.

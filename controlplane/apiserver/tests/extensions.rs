@@ -97,8 +97,11 @@ async fn a_webhook_that_hangs_holds_up_only_what_it_matches() {
         assert_eq!(*sound.connections.borrow(), 1);
         assert_eq!(send(client, "DELETE", &format!("{HOOKS}/stuck"), json!({})).await.0, 200, "although it matches itself");
     };
+    // together more than a master works on at once
+    let mut large = map("stuck");
+    large["data"]["a"] = "x".repeat(60_000).into();
     tokio::select! {
-        answers = join_all((0..100).map(|_| send(client, "POST", MAPS, map("stuck")))) => panic!("{:?}", answers[0]),
+        answers = join_all((0..100).map(|_| send(client, "POST", MAPS, large.clone()))) => panic!("{:?}", answers[0]),
         () = meanwhile => {}
     }
     server.stop().await;

@@ -124,6 +124,7 @@ async fn send(
             key.bytes().map(|byte| if byte.is_ascii_lowercase() { char::from(byte).to_string() } else { format!("%{byte:02x}") }).collect();
         request = values.iter().fold(request, |request, value| request.header(format!("x-remote-extra-{key}"), value));
     }
+    server.heavy.step_aside();
     let tunnel = tunnel::open(server, &through, &host, port).await?;
     let stream = tokio_rustls::TlsConnector::from(Arc::new(config)).connect(own_name.try_into()?, tunnel).await?;
     Ok(agent::send(Box::new(stream), request.body(http_body_util::Either::<Incoming, _>::Right(Full::new(body)))?).await?)

@@ -86,6 +86,7 @@ fn url_of(config: &Value) -> String {
 
 async fn post(server: &ApiServer, config: &Value, url: &str, body: Bytes) -> Result<Bytes, Failure> {
     let url = Url::parse(url).ok_or("invalid URL")?;
+    server.heavy.step_aside();
     let _turn = server.webhooks.turn(url.host).await.ok_or("too many calls wait for this webhook")?;
     let backend = match ["namespace", "name"].map(|field| config["service"][field].as_str()) {
         [Some(namespace), Some(name)] => Some(forward::service(&server.snapshot(), namespace, name, url.port, true)?),
