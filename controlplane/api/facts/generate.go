@@ -285,7 +285,7 @@ func main() {
 	if err != nil {
 		panic(err)
 	}
-	parsePackage("meta.v1", filepath.Join(machinery, "pkg/apis/meta/v1"), map[string]bool{"types.go": true})
+	parsePackage("meta.v1", filepath.Join(machinery, "pkg/apis/meta/v1"), map[string]bool{"types.go": true, "group_version.go": true})
 	extensions := map[string]bool{"types.go": true, "types_jsonschema.go": true}
 	parsePackage("apiextensions.v1", filepath.Join(os.Args[3], "pkg/apis/apiextensions/v1"), extensions)
 	parsePackage("apiregistration.v1", filepath.Join(os.Args[4], "pkg/apis/apiregistration/v1"), extensions)

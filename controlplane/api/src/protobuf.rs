@@ -584,9 +584,7 @@ fn put_message(out: &mut Vec<u8>, object: &Value, schema: &Schema) {
     {
         let mut bytes = Vec::new();
         put_message(&mut bytes, object, &inner);
-        if !bytes.is_empty() {
-            put_bytes(out, number, &bytes);
-        }
+        put_bytes(out, number, &bytes);
     }
 }
 

@@ -2,9 +2,10 @@
 //! Operands of the wrong type show only when it runs.
 
 use cel::IdedExpr;
-use cel::common::ast::{CallExpr, EntryExpr, Expr, IdedEntryExpr, LiteralValue};
+use cel::common::ast::{CallExpr, Expr, LiteralValue};
 
-use super::eval::{DEPTH_MAX, NAMESPACES, TYPES, identifier, names_bound_by};
+use super::eval::{NAMESPACES, TYPES, identifier, names_bound_by};
+use super::parse::parts;
 use super::value::{ANY, unescaped};
 use super::{Expression, collections, kubernetes, operators, text, time};
 use crate::schema::Type;
@@ -23,7 +24,7 @@ impl Expression {
     /// The first mistake, as upstream's compiler shows it.
     pub(crate) fn check<'a>(&'a self, declared: &Declared<'a>) -> Result<&'a Type, String> {
         let names = declared.iter().map(|(name, kind)| (*name, kind.unwrap_or(&ANY))).collect();
-        Checker { source: &self.source, names }.of(self.tree()?, 0)
+        Checker { source: &self.source, names }.of(self.tree()?)
     }
 
     pub(crate) fn uses(&self, name: &str) -> bool {
@@ -37,11 +38,8 @@ struct Checker<'a> {
 }
 
 impl<'a> Checker<'a> {
-    fn of(&mut self, tree: &'a IdedExpr, depth: usize) -> Result<&'a Type, String> {
-        if depth > DEPTH_MAX {
-            return Err("max recursion depth exceeded".to_owned());
-        }
-        let (depth, outside) = (depth + 1, self.names.len());
+    fn of(&mut self, tree: &'a IdedExpr) -> Result<&'a Type, String> {
+        let outside = self.names.len();
         let kind = match &tree.expr {
             Expr::Literal(LiteralValue::Boolean(_)) => &BOOL,
             Expr::Literal(LiteralValue::String(_)) => &TEXT,
@@ -51,26 +49,26 @@ impl<'a> Checker<'a> {
                 self.bound(name).or(TYPES.contains(&name.as_str()).then_some(&ANY)).ok_or_else(|| self.undeclared(name, 0))?
             }
             Expr::Select(select) => {
-                let operand = self.of(&select.operand, depth)?;
+                let operand = self.of(&select.operand)?;
                 let field = self.field(operand, &select.field)?;
                 if select.test { &BOOL } else { field }
             }
-            Expr::List(list) => self.all(list.elements.iter().collect(), depth)?,
-            Expr::Map(map) => self.all(parts(&map.entries), depth)?,
-            Expr::Struct(object) => self.all(parts(&object.entries), depth)?,
-            Expr::Call(call) => self.call(call, depth)?,
+            Expr::List(list) => self.all(list.elements.iter().collect())?,
+            Expr::Map(map) => self.all(parts(&map.entries))?,
+            Expr::Struct(object) => self.all(parts(&object.entries))?,
+            Expr::Call(call) => self.call(call)?,
             Expr::Comprehension(fold) => {
-                let item = if let Type::List(item) = self.of(&fold.iter_range, depth)? { item } else { &ANY };
+                let item = if let Type::List(item) = self.of(&fold.iter_range)? { item } else { &ANY };
                 self.names.extend([(fold.iter_var.as_str(), item), (fold.accu_var.as_str(), &ANY)]);
-                self.all(vec![&fold.accu_init, &fold.loop_step, &fold.result], depth)?
+                self.all(vec![&fold.accu_init, &fold.loop_step, &fold.result])?
             }
         };
         self.names.truncate(outside);
         Ok(kind.base())
     }
 
-    fn all(&mut self, trees: Vec<&'a IdedExpr>, depth: usize) -> Result<&'a Type, String> {
-        trees.into_iter().try_for_each(|tree| self.of(tree, depth).map(drop)).map(|()| &ANY)
+    fn all(&mut self, trees: Vec<&'a IdedExpr>) -> Result<&'a Type, String> {
+        trees.into_iter().try_for_each(|tree| self.of(tree).map(drop)).map(|()| &ANY)
     }
 
     fn bound(&self, name: &str) -> Option<&'a Type> {
@@ -83,7 +81,7 @@ impl<'a> Checker<'a> {
         field.map(|field| &field.kind).ok_or_else(|| self.mistake(&format!(".{name}"), 0, &format!("undefined field '{name}'")))
     }
 
-    fn call(&mut self, call: &'a CallExpr, depth: usize) -> Result<&'a Type, String> {
+    fn call(&mut self, call: &'a CallExpr) -> Result<&'a Type, String> {
         let name = call.func_name.as_str();
         let namespace = call.target.as_deref().and_then(identifier).filter(|name| NAMESPACES.contains(name) && self.bound(name).is_none());
         let full = namespace.map_or_else(|| name.to_owned(), |namespace| format!("{namespace}.{name}"));
@@ -95,9 +93,9 @@ impl<'a> Checker<'a> {
         {
             return Err(self.undeclared(name, name.len()));
         }
-        self.all(call.target.as_deref().filter(|_| namespace.is_none()).into_iter().collect(), depth)?;
+        self.all(call.target.as_deref().filter(|_| namespace.is_none()).into_iter().collect())?;
         self.names.extend(names.iter().filter_map(identifier).map(|name| (name, &ANY)));
-        self.all(arguments.iter().collect(), depth)?;
+        self.all(arguments.iter().collect())?;
         Ok(match name {
             "_==_" | "_!=_" | "_<_" | "_<=_" | "_>_" | "_>=_" | "_&&_" | "_||_" | "!_" | "@in" => &BOOL,
             "size" | "int" => &NUMBER,
@@ -117,12 +115,4 @@ impl<'a> Checker<'a> {
         let (number, line, column) = found.unwrap_or((1, "", 0));
         format!("ERROR: <input>:{number}:{}: {text}\n | {line}\n | {}^", column + 1, ".".repeat(column))
     }
-}
-
-fn parts(entries: &[IdedEntryExpr]) -> Vec<&IdedExpr> {
-    let both = entries.iter().flat_map(|entry| match &entry.expr {
-        EntryExpr::MapEntry(entry) => [Some(&entry.key), Some(&entry.value)],
-        EntryExpr::StructField(entry) => [None, Some(&entry.value)],
-    });
-    both.flatten().collect()
 }

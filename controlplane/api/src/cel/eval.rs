@@ -8,6 +8,7 @@ use cel::common::ast::{CallExpr, ComprehensionExpr, EntryExpr, Expr, IdedEntryEx
 use serde_json::Value;
 
 use super::kubernetes::{self, Opaque};
+use super::parse::DEPTH_MAX;
 use super::value::{Budget, Key, Val};
 use super::{Error, Expression, Named, Outcome, collections, fail, operators, text, time};
 
@@ -17,7 +18,6 @@ const OBJECT_STEPS_MAX: usize = 20_000_000;
 /// What a question to the authorizer costs, and a pattern that is new.
 const AUTHORIZE_STEPS: usize = 350_000;
 const PATTERN_STEPS: usize = 10_000;
-pub(super) const DEPTH_MAX: usize = 200;
 pub(super) const TYPES: [&str; 11] =
     ["bool", "bytes", "double", "int", "list", "map", "null_type", "optional_type", "string", "type", "uint"];
 /// Words before a function's name that are no values.

@@ -9,6 +9,7 @@ mod collections;
 mod eval;
 mod kubernetes;
 mod operators;
+mod parse;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -18,18 +19,11 @@ mod value;
 use std::sync::OnceLock;
 
 use cel::IdedExpr;
-use cel::parser::PrattParser;
 use serde::Deserialize;
 
 pub use self::eval::{Authorize, Machine};
 pub(crate) use self::time::duration;
 pub use self::value::Val;
-
-/// Upstream's limit of an expression's text.
-const SOURCE_BYTES_MAX: usize = 100_000;
-/// The parser recurses for each level of brackets, and whatever walks or drops the tree for each node of a chain.
-const BRACKETS_MAX: u16 = 32;
-const NODES_MAX: usize = 3000;
 
 /// Why an expression has no value.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -64,14 +58,7 @@ impl From<String> for Expression {
 
 impl Expression {
     fn tree(&self) -> Result<&IdedExpr, String> {
-        let parse = || {
-            if self.source.len() > SOURCE_BYTES_MAX {
-                return Err(format!("expression code point size exceeds limit: size: {}, limit {SOURCE_BYTES_MAX}", self.source.len()));
-            }
-            let parser = PrattParser::new().enable_optional_syntax(true).max_recursion_depth(BRACKETS_MAX).error_reporting_limit(3);
-            parser.max_expression_node_count(NODES_MAX).parse(&self.source).map_err(|errors| errors.to_string())
-        };
-        self.tree.get_or_init(parse).as_ref().map_err(Clone::clone)
+        self.tree.get_or_init(|| parse::parse(&self.source)).as_ref().map_err(Clone::clone)
     }
 }
 

@@ -8,6 +8,7 @@ use super::*;
 fn run(source: &str) -> Result<Value, Error> {
     let (expression, object) =
         (Expression::from(source.to_owned()), json!({"text": "ä".repeat(50_000), "list": (0..20_000).collect::<Vec<_>>()}));
+    assert!(!expression.uses("sel"));
     expression.check(&[("self", None)]).or_else(fail)?;
     let mut machine = Machine::default();
     machine.set("self", Val::json(&object));
@@ -35,11 +36,24 @@ fn work_and_memory_end_at_the_budget() {
 
 #[test]
 fn nothing_is_deep_enough_for_the_stack() {
-    for count in [300, 1400, 2900, 20_000] {
+    for count in [300, 1400, 2000, 2900, 24_000, 49_000] {
         let nested = |open: &str, close: &str| format!("{}self{}", open.repeat(count), close.repeat(count));
-        for (open, close) in
-            [("[", "]"), ("size(", ")"), ("", "+1"), ("", ".a"), ("", ".map(a,[a])"), ("true?1:", ""), ("{1:", "}"), ("-(", ")")]
-        {
+        for (open, close) in [
+            ("[", "]"),
+            ("size(", ")"),
+            ("", "+1"),
+            ("", ".a"),
+            ("", ".map(a,[a])"),
+            ("true?1:", ""),
+            ("1?1:", ""),
+            ("?:", ""),
+            ("1?", ""),
+            ("", ".optMap(a,a)"),
+            ("", "[0]"),
+            ("!-", ""),
+            ("{1:", "}"),
+            ("-(", ")"),
+        ] {
             assert!(run(&nested(open, close)).is_err(), "{open} {close} {count}");
         }
     }

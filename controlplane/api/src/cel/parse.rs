@@ -1,0 +1,53 @@
+//! From text to a tree that is shallow enough for whatever walks or drops it.
+
+use cel::IdedExpr;
+use cel::common::ast::{EntryExpr, Expr, IdedEntryExpr};
+use cel::parser::PrattParser;
+
+/// Upstream's limit of an expression's text.
+const SOURCE_BYTES_MAX: usize = 100_000;
+const BRACKETS_MAX: u16 = 32;
+const NODES_MAX: usize = 3000;
+pub(super) const DEPTH_MAX: usize = 200;
+/// The parser recurses without a limit of its own for each conditional, by some KiB, and to drop a chain. So it gets a stack of its own.
+const CONDITIONALS_MAX: usize = 2000;
+const STACK_BYTES: usize = 64 << 20;
+
+pub(super) fn parse(source: &str) -> Result<IdedExpr, String> {
+    if source.len() > SOURCE_BYTES_MAX {
+        return Err(format!("expression code point size exceeds limit: size: {}, limit {SOURCE_BYTES_MAX}", source.len()));
+    }
+    if source.matches('?').count() > CONDITIONALS_MAX {
+        return Err(format!("the expression has more than {CONDITIONALS_MAX} question marks"));
+    }
+    let parse = || {
+        let parser = PrattParser::new().enable_optional_syntax(true).max_recursion_depth(BRACKETS_MAX).error_reporting_limit(3);
+        let tree = parser.max_expression_node_count(NODES_MAX).parse(source).map_err(|errors| errors.to_string())?;
+        if fits(&tree, DEPTH_MAX) { Ok(tree) } else { Err("max recursion depth exceeded".to_owned()) }
+    };
+    std::thread::scope(|scope| {
+        let parsing = std::thread::Builder::new().stack_size(STACK_BYTES).spawn_scoped(scope, parse).map_err(|error| error.to_string())?;
+        parsing.join().unwrap_or_else(|_panic| Err("the expression cannot be parsed".to_owned()))
+    })
+}
+
+fn fits(tree: &IdedExpr, depth: usize) -> bool {
+    let below = match &tree.expr {
+        Expr::Literal(_) | Expr::Ident(_) | Expr::Unspecified => Vec::new(),
+        Expr::Select(select) => vec![&*select.operand],
+        Expr::List(list) => list.elements.iter().collect(),
+        Expr::Map(map) => parts(&map.entries),
+        Expr::Struct(object) => parts(&object.entries),
+        Expr::Call(call) => call.args.iter().chain(call.target.as_deref()).collect(),
+        Expr::Comprehension(fold) => vec![&fold.iter_range, &fold.accu_init, &fold.loop_cond, &fold.loop_step, &fold.result],
+    };
+    depth > 0 && below.into_iter().all(|tree| fits(tree, depth - 1))
+}
+
+pub(super) fn parts(entries: &[IdedEntryExpr]) -> Vec<&IdedExpr> {
+    let both = entries.iter().flat_map(|entry| match &entry.expr {
+        EntryExpr::MapEntry(entry) => [Some(&entry.key), Some(&entry.value)],
+        EntryExpr::StructField(entry) => [None, Some(&entry.value)],
+    });
+    both.flatten().collect()
+}
