@@ -289,6 +289,8 @@ func main() {
 	extensions := map[string]bool{"types.go": true, "types_jsonschema.go": true}
 	parsePackage("apiextensions.v1", filepath.Join(os.Args[3], "pkg/apis/apiextensions/v1"), extensions)
 	parsePackage("apiregistration.v1", filepath.Join(os.Args[4], "pkg/apis/apiregistration/v1"), extensions)
+	// batch/v1 refers to it
+	parsePackage("scheduling.v1alpha3", filepath.Join(api, "scheduling/v1alpha3"), nil)
 	for _, group := range groups {
 		versions, _ := os.ReadDir(filepath.Join(api, group.Name()))
 		for _, version := range versions {

@@ -831,7 +831,9 @@ mod tests {
     fn object(schema: &Schema, dice: &mut Dice, depth: u32) -> Value {
         let mut members = Map::new();
         for field in &schema.fields {
-            if depth > 0 && dice.roll(3) == 0 && field.number > 0 {
+            // only the envelope says what an object is, so upstream loses the kind of a nested one too
+            let is_type = field.inlined.is_some_and(|at| schema.inlined[at].0 == "meta.v1.TypeMeta");
+            if depth > 0 && dice.roll(3) == 0 && field.number > 0 && !is_type {
                 members.insert(field.name.to_string(), sample(&field.kind, dice, depth - 1));
             }
         }
@@ -840,7 +842,7 @@ mod tests {
 
     #[test]
     fn every_kind_keeps_everything_on_the_way_to_protobuf_and_back() {
-        let mut dice = Dice(7);
+        let (mut dice, mut lost) = (Dice(7), Vec::new());
         for row in crate::Registry::with_builtins().all() {
             let schema = crate::schema::of(&row);
             for _ in 0..200 {
@@ -853,10 +855,12 @@ mod tests {
                 let bytes = encode(&decoded.object, &schema);
                 let back = crate::decode::checked(&row, to_json(&bytes).expect("readable")).expect("fits").object;
                 if let Some(path) = difference("", &decoded.object, &back) {
-                    panic!("{}: {path}", schema.name);
+                    lost.push(format!("{}: {path}", schema.name));
+                    break;
                 }
             }
         }
+        assert!(lost.is_empty(), "{lost:#?}");
     }
 
     fn difference(path: &str, left: &Value, right: &Value) -> Option<String> {
