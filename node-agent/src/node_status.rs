@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::{Value, json};
 use trierarch_client::{Error, PatchKind};
+use trierarch_images::to_remove::DiskUse;
 
 use crate::clock;
 use crate::config::AgentConfig;
@@ -104,12 +105,12 @@ pub struct Health {
 
 /// Whether the machine is short of something.
 pub fn health(machine: &Machine, network_ready: bool) -> Health {
-    let percent =
-        u64::try_from(machine.disk_free_bytes).unwrap_or(0).saturating_mul(100) / u64::try_from(machine.disk_bytes.max(1)).unwrap_or(1);
+    let bytes = |bytes| u64::try_from(bytes).unwrap_or(0);
+    let disk = DiskUse { capacity_bytes: bytes(machine.disk_bytes), available_bytes: bytes(machine.disk_free_bytes) };
     Health {
         network_ready,
         memory_pressure: machine.memory_available_bytes < MEMORY_PRESSURE_BYTES,
-        disk_pressure: machine.disk_bytes > 0 && percent < DISK_PRESSURE_PERCENT,
+        disk_pressure: disk.counted().used_percent() > 100 - DISK_PRESSURE_PERCENT,
     }
 }
 
@@ -289,6 +290,8 @@ mod tests {
     fn pressure_comes_from_what_is_left() {
         let machine = Machine { disk_bytes: 100, disk_free_bytes: 5, memory_available_bytes: 1 << 30, ..Machine::default() };
         assert_eq!(health(&machine, true), Health { network_ready: true, memory_pressure: false, disk_pressure: true });
+        let large = |disk_free_bytes| health(&Machine { disk_bytes: 1 << 40, disk_free_bytes, ..Machine::default() }, true).disk_pressure;
+        assert!(!large(20 << 30) && large(1 << 30));
     }
 
     #[test]

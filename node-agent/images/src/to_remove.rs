@@ -6,6 +6,9 @@
 use std::collections::HashSet;
 use std::time::{Duration, SystemTime};
 
+/// Thresholds are shares of at most this much: what a node needs to go on does not grow with its disk, and a tenth of a large one is plenty.
+const COUNTED_BYTES_MAX: u64 = 20 << 30;
+
 /// What is known of an image.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageUse {
@@ -60,6 +63,11 @@ impl Default for Policy {
 }
 
 impl DiskUse {
+    /// The disk as thresholds see it.
+    pub fn counted(self) -> Self {
+        Self { capacity_bytes: self.capacity_bytes.min(COUNTED_BYTES_MAX), ..self }
+    }
+
     /// Whole percent in use, as kubelet rounds it.
     pub fn used_percent(&self) -> u64 {
         let free_percent = self.available_bytes.saturating_mul(100).checked_div(self.capacity_bytes).unwrap_or(100);
@@ -71,7 +79,7 @@ impl DiskUse {
 pub fn to_remove(images: &[ImageUse], in_use: &HashSet<String>, disk: DiskUse, policy: &Policy, now: SystemTime) -> Removal {
     let mut unused: Vec<&ImageUse> = images.iter().filter(|image| !image.pinned && !in_use.contains(&image.id)).collect();
     unused.sort_by_key(|image| (image.last_used.unwrap_or(SystemTime::UNIX_EPOCH), image.first_detected, image.id.clone()));
-    let mut removal = Removal { wanted_bytes: wanted_bytes(disk, policy), ..Removal::default() };
+    let mut removal = Removal { wanted_bytes: wanted_bytes(disk.counted(), policy), ..Removal::default() };
     for image in unused {
         let age = age(image.first_detected, now);
         let idle = age.min(image.last_used.map_or(age, |last_used| self::age(last_used, now)));
@@ -105,6 +113,15 @@ mod tests {
 
     fn at(seconds: u64) -> SystemTime {
         SystemTime::UNIX_EPOCH + Duration::from_secs(seconds)
+    }
+
+    #[test]
+    fn a_large_disk_is_not_short_while_gigabytes_are_free() {
+        let wanted = |available_bytes| {
+            to_remove(&[], &HashSet::new(), DiskUse { capacity_bytes: 1 << 40, available_bytes }, &Policy::default(), at(0)).wanted_bytes
+        };
+        assert_eq!(wanted(20 << 30), 0);
+        assert!((1 << 30..=2 << 30).contains(&wanted(2 << 30)));
     }
 
     fn image(id: &str, size_bytes: u64, first_detected: u64, last_used: Option<u64>) -> ImageUse {
