@@ -1,0 +1,58 @@
+//! Which certificate a client gets for the name that it asks for.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use arc_swap::ArcSwap;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::server::{ClientHello, ParsedCertificate, ResolvesServerCert};
+use rustls::sign::CertifiedKey;
+
+use crate::config::Certificate;
+use crate::routes::by_host;
+
+#[derive(Debug, Default)]
+pub(crate) struct Certificates(ArcSwap<HashMap<String, Arc<CertifiedKey>>>);
+
+impl Certificates {
+    /// Takes those that can be used, and says what is wrong with the others.
+    pub(crate) fn set(&self, given: &[Certificate]) -> Vec<(usize, String)> {
+        let (mut keys, mut problems) = (HashMap::new(), Vec::new());
+        for (index, certificate) in given.iter().enumerate() {
+            let Ok(key) = read(certificate).map_err(|why| problems.push((index, why))) else { continue };
+            for host in &certificate.hosts {
+                if host.is_empty() || covers(&key, host).is_some() {
+                    keys.entry(host.clone()).or_insert_with(|| Arc::clone(&key));
+                } else {
+                    problems.push((index, format!("the certificate is not for {host}: its subject alternative names must have that")));
+                }
+            }
+        }
+        self.0.store(Arc::new(keys));
+        problems
+    }
+}
+
+fn read(certificate: &Certificate) -> Result<Arc<CertifiedKey>, String> {
+    let chain = CertificateDer::pem_slice_iter(certificate.chain_pem.as_bytes()).flatten().collect();
+    // the parser's own words could repeat a line of the key
+    let key = PrivateKeyDer::from_pem_slice(certificate.key_pem.as_bytes()).map_err(|_why| "it is missing, or has no key in tls.key")?;
+    CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())
+        .map(Arc::new)
+        .map_err(|error| format!("tls.crt and tls.key are no pair: {error}"))
+}
+
+fn covers(key: &CertifiedKey, host: &str) -> Option<()> {
+    rustls::client::verify_server_name(
+        &ParsedCertificate::try_from(key.cert.first()?).ok()?,
+        &ServerName::try_from(host.replace('*', "any")).ok()?,
+    )
+    .ok()
+}
+
+impl ResolvesServerCert for Certificates {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        by_host(&self.0.load(), hello.server_name().unwrap_or_default()).next().cloned()
+    }
+}

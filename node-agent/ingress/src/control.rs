@@ -1,0 +1,113 @@
+//! The life of the process: it follows what agents send to its socket, and serves on while none is there.
+
+use std::io;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpSocket, UnixListener};
+use tokio_rustls::TlsAcceptor;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use crate::certificates::Certificates;
+use crate::config::{Certificate, Config, Outcome};
+use crate::forward::Proxy;
+use crate::listen;
+use crate::routes::Routes;
+
+/// Its name in the directory that [`run`] is given.
+pub const SOCKET: &str = "ingress.sock";
+/// So long requests that are under way may take when the proxy ends.
+const DRAIN: Duration = Duration::from_secs(60);
+
+/// Tells this program from another version of it.
+pub fn program() -> i64 {
+    std::fs::metadata("/proc/self/exe").map_or(0, |file| file.mtime() ^ file.ino().cast_signed())
+}
+
+/// Serves until there are no routes, the agent is of another program, or the node has been removed. Calls `ready` once agents can connect.
+///
+/// # Errors
+/// The socket cannot be made.
+pub fn run(directory: &Path, ready: fn()) -> io::Result<()> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _as_it_is = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    tokio::runtime::Runtime::new()?.block_on(async {
+        // the address of a socket has little room for a path
+        std::env::set_current_dir(directory)?;
+        let _of_one_that_died = std::fs::remove_file(SOCKET);
+        let (control, mut server) = (UnixListener::bind(SOCKET)?, Server::new()?);
+        std::env::set_current_dir("/")?;
+        ready();
+        server.follow(control, &directory.join(SOCKET)).await;
+        server.stop.cancel();
+        server.listeners.close();
+        let _in_time = tokio::time::timeout(DRAIN, server.listeners.wait()).await;
+        Ok(())
+    })
+}
+
+pub(crate) struct Server {
+    pub(crate) proxy: Arc<Proxy>,
+    pub(crate) tls: TlsAcceptor,
+    certificates: Arc<Certificates>,
+    /// What those were made from, and what was wrong with it: keys take long to read, and endpoints change often.
+    given: (Vec<Certificate>, Vec<(usize, String)>),
+    is_open: [bool; 2],
+    listeners: TaskTracker,
+    stop: CancellationToken,
+}
+
+impl Server {
+    pub(crate) fn new() -> io::Result<Self> {
+        let certificates = Arc::<Certificates>::default();
+        let builder = rustls::ServerConfig::builder_with_provider(rustls::crypto::ring::default_provider().into())
+            .with_safe_default_protocol_versions();
+        let mut tls = builder.map_err(io::Error::other)?.with_no_client_auth().with_cert_resolver(certificates.clone());
+        tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        let (given, is_open, listeners, stop) = Default::default();
+        Ok(Self { proxy: Arc::new(Proxy::new()), tls: Arc::new(tls).into(), certificates, given, is_open, listeners, stop })
+    }
+
+    async fn follow(&mut self, control: UnixListener, path: &Path) {
+        while path.exists() {
+            let Ok(Ok((agent, _))) = tokio::time::timeout(Duration::from_secs(1), control.accept()).await else { continue };
+            let (mut agent, mut line) = (BufReader::new(agent), String::new());
+            // half a line is what a killed agent leaves
+            while agent.read_line(&mut line).await.is_ok() && line.ends_with('\n') {
+                let config = serde_json::from_str::<Config>(&std::mem::take(&mut line)).ok();
+                let Some(config) = config.filter(|config| config.program == program() && !config.routes.is_empty()) else {
+                    return drop(control);
+                };
+                let _the_next_read_tells = agent.write_all(format!("{}\n", serde_json::json!(self.apply(config))).as_bytes()).await;
+            }
+        }
+    }
+
+    pub(crate) fn apply(&mut self, config: Config) -> Outcome {
+        self.proxy.routes.store(Arc::new(Routes::new(config.routes)));
+        if self.given.0 != config.certificates {
+            let problems = self.certificates.set(&config.certificates);
+            self.given = (config.certificates, problems);
+        }
+        let mut outcome = Outcome { closed: None, problems: self.given.1.clone() };
+        let ports = config.addresses.into_iter().flatten().zip([None, Some(self.tls.clone())]).zip(&mut self.is_open);
+        for ((address, tls), is_open) in ports.filter(|(_, is_open)| !**is_open) {
+            match TcpSocket::new_v4()
+                .and_then(|socket| socket.set_reuseaddr(true).and_then(|()| socket.bind(address)).and_then(|()| socket.listen(4096)))
+            {
+                Ok(listener) => {
+                    tracing::info!(%address, "Began to serve Ingresses");
+                    self.listeners.spawn(listen::serve(listener, tls, Arc::clone(&self.proxy), self.stop.clone()));
+                    *is_open = true;
+                }
+                Err(error) => outcome.closed = Some(format!("cannot listen on {address}: {error}")),
+            }
+        }
+        outcome
+    }
+}

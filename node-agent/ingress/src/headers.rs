@@ -1,0 +1,51 @@
+//! What becomes of headers on their way through (`Spec:` RFC 9110, 7.6.1; RFC 9113, 8.2.3).
+
+use http::header::{CONNECTION, COOKIE, UPGRADE};
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+/// The other end of a connection, as backends are told of it.
+#[derive(Clone)]
+pub(crate) struct Caller {
+    pub(crate) address: HeaderValue,
+    pub(crate) is_tls: bool,
+}
+
+fn remove(headers: &mut HeaderMap, which: impl Fn(&HeaderMap, &str) -> bool) {
+    for name in headers.keys().filter(|name| which(headers, name.as_str())).cloned().collect::<Vec<_>>() {
+        headers.remove(name);
+    }
+}
+
+/// Removes what was meant for one connection only. An upgrade stays if it is to WebSocket: others, such as h2c, would open a way past the routes.
+pub(crate) fn strip(headers: &mut HeaderMap) {
+    let upgrade = headers.get(UPGRADE).filter(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket")).cloned();
+    remove(headers, |headers, name| {
+        let mut listed = headers.get_all(CONNECTION).iter().flat_map(|list| list.as_bytes().split(|byte| *byte == b','));
+        matches!(name, "connection" | "keep-alive" | "proxy-connection" | "proxy-authorization" | "transfer-encoding" | "upgrade")
+            || listed.any(|each| each.trim_ascii().eq_ignore_ascii_case(name.as_bytes()))
+    });
+    if let Some(protocol) = upgrade {
+        headers.insert(UPGRADE, protocol);
+        headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
+    }
+}
+
+/// Says who asks, in the place of whatever the client has claimed.
+pub(crate) fn introduce(headers: &mut HeaderMap, caller: &Caller, host: HeaderValue) {
+    let is_claim = |name: &str| name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip" | "proxy");
+    // CGI makes one variable of both spellings
+    remove(headers, |_, name| is_claim(name) || (name.contains('_') && is_claim(&name.replace('_', "-"))));
+    headers.insert(const { HeaderName::from_static("x-forwarded-for") }, caller.address.clone());
+    headers.insert(const { HeaderName::from_static("x-real-ip") }, caller.address.clone());
+    headers.insert(const { HeaderName::from_static("x-forwarded-host") }, host);
+    headers.insert(
+        const { HeaderName::from_static("x-forwarded-proto") },
+        HeaderValue::from_static(if caller.is_tls { "https" } else { "http" }),
+    );
+    let cookies: Vec<&[u8]> = headers.get_all(COOKIE).iter().map(HeaderValue::as_bytes).collect();
+    if cookies.len() > 1
+        && let Ok(joined) = HeaderValue::from_bytes(&cookies.join(&b"; "[..]))
+    {
+        headers.insert(COOKIE, joined);
+    }
+}

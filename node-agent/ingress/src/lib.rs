@@ -1,0 +1,19 @@
+//! The reverse proxy that serves Ingresses: a process of its own on each node, for as long as there is one.
+//!
+//! It knows HTTP and TLS, and nothing of Kubernetes. The agent sends it a whole [`Config`] at each change; connections live through that, and through
+//! restarts of the agent.
+//!
+//! Begin with `routes` (where a request goes), then `forward` (how), then `listen` and `control`.
+
+mod certificates;
+mod config;
+mod control;
+mod forward;
+mod headers;
+mod listen;
+mod routes;
+#[cfg(test)]
+mod tests;
+
+pub use config::{Backend, Certificate, Config, Outcome, Route};
+pub use control::{SOCKET, program, run};

@@ -1,0 +1,88 @@
+//! Which backend a request is for (`Spec:` Kubernetes "Ingress", path types and hostname wildcards).
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use crate::config::Route;
+
+/// For each host, the most specific first.
+#[derive(Default)]
+pub(crate) struct Routes(HashMap<String, Vec<Arc<Target>>>);
+
+pub(crate) struct Target {
+    pub(crate) route: Route,
+    turn: AtomicUsize,
+}
+
+/// What is kept for a host's own name, for the wildcard above it, and for all hosts.
+pub(crate) fn by_host<'a, T>(map: &'a HashMap<String, T>, host: &str) -> impl Iterator<Item = &'a T> {
+    let wildcard = std::iter::once_with(move || map.get(&format!("*.{}", host.split_once('.')?.1)));
+    map.get(host).into_iter().chain(wildcard.flatten()).chain(std::iter::once_with(|| map.get("")).flatten())
+}
+
+impl Routes {
+    pub(crate) fn new(mut routes: Vec<Route>) -> Self {
+        routes.sort_by_key(|route| Reverse((route.is_exact, route.path.as_ref().map(|path| path.trim_end_matches('/').len()))));
+        let mut hosts = Self::default();
+        for route in routes {
+            hosts.0.entry(route.host.clone()).or_default().push(Arc::new(Target { route, turn: AtomicUsize::new(0) }));
+        }
+        hosts
+    }
+
+    pub(crate) fn find(&self, host: &str, path: &str) -> Option<Arc<Target>> {
+        let takes = |route: &Route| match &route.path {
+            Some(own) if route.is_exact => own == path,
+            Some(own) => path.strip_prefix(own.trim_end_matches('/')).is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
+            None => true,
+        };
+        by_host(&self.0, &host.trim_end_matches('.').to_ascii_lowercase()).flatten().find(|target| takes(&target.route)).cloned()
+    }
+}
+
+impl Target {
+    /// Round and round, each request beginning with the next one.
+    pub(crate) fn endpoints(&self) -> impl Iterator<Item = &SocketAddr> {
+        let all = &self.route.backend.endpoints;
+        all.iter().cycle().skip(self.turn.fetch_add(1, Ordering::Relaxed) % all.len().max(1))
+    }
+}
+
+/// Whether a backend might take the path for one outside of the route that it came by.
+pub(crate) fn leads_up(path: &str) -> bool {
+    let plain = || path.to_ascii_lowercase().replace("%2e", ".").replace("%2f", "/").replace("%5c", "/");
+    (path.contains("..") || path.contains('%')) && plain().split(['/', '\\', ';']).any(|part| part == "..")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_most_specific_route_takes_a_request() {
+        let given = [
+            ("", None, false),
+            ("a.org", Some("/x/"), false),
+            ("a.org", Some("/x"), true),
+            ("a.org", Some("/x/y"), false),
+            ("*.a.org", Some("/"), false),
+        ]
+        .map(|(host, path, is_exact)| Route { host: host.to_owned(), path: path.map(str::to_owned), is_exact, ..Route::default() });
+        let routes = Routes::new(given.to_vec());
+        for (host, path, index) in [
+            ("a.org", "/x", 2),
+            ("A.org.", "/x/", 1),
+            ("a.org", "/x/yz", 1),
+            ("a.org", "/x/y/z", 3),
+            ("a.org", "/xy", 0),
+            ("b.a.org", "/x", 4),
+            ("c.b.a.org", "/", 0),
+        ] {
+            assert_eq!(routes.find(host, path).unwrap().route, given[index], "{host}{path}");
+        }
+        assert!(["/a/../b", "/a/%2E%2e%2fb", "/a/..;/b"].into_iter().all(leads_up) && !leads_up("/a..b/%20"));
+    }
+}

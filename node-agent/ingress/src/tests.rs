@@ -1,0 +1,142 @@
+//! The proxy between real clients and a backend on loopback.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::Incoming;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+use super::*;
+use crate::control::Server;
+
+/// Answers with the request's headers and its body as that comes; after an upgrade, with every byte.
+async fn echo(mut request: Request<Incoming>) -> http::Result<Response<Incoming>> {
+    let mut answer = Response::builder().header("seen-as", format!("{:?}", request.version()));
+    if request.headers().contains_key("upgrade") {
+        let upgrade = hyper::upgrade::on(&mut request);
+        answer = answer.status(101);
+        tokio::spawn(async move {
+            let (mut from, mut to) = tokio::io::split(TokioIo::new(upgrade.await.unwrap()));
+            tokio::io::copy(&mut from, &mut to).await
+        });
+    }
+    request.headers().iter().fold(answer, |answer, (name, value)| answer.header(name, value)).body(request.into_body())
+}
+
+/// A proxy with one route to an echo, and where it listens.
+async fn start(is_tls: bool) -> (Server, Config, SocketAddr) {
+    let [backend, front] = [TcpListener::bind("127.0.0.1:0").await.unwrap(), TcpListener::bind("127.0.0.1:0").await.unwrap()];
+    let route = Route {
+        host: "a.test".to_owned(),
+        backend: Backend { endpoints: vec![backend.local_addr().unwrap()], is_h2c: false },
+        ..Route::default()
+    };
+    tokio::spawn(async move {
+        while let Ok((tcp, _)) = backend.accept().await {
+            let builder = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+            tokio::spawn(builder.serve_connection_with_upgrades(TokioIo::new(tcp), hyper::service::service_fn(echo)).into_owned());
+        }
+    });
+    let (mut server, config, address) =
+        (Server::new().unwrap(), Config { routes: vec![route], ..Config::default() }, front.local_addr().unwrap());
+    server.apply(config.clone());
+    tokio::spawn(listen::serve(front, is_tls.then(|| server.tls.clone()), Arc::clone(&server.proxy), Default::default()));
+    (server, config, address)
+}
+
+/// Sends, and reads up to `end`.
+async fn say(client: &mut TcpStream, text: &str, end: &str) -> String {
+    let mut heard = String::new();
+    client.write_all(text.as_bytes()).await.unwrap();
+    while !heard.ends_with(end) {
+        heard.push(tokio::time::timeout(std::time::Duration::from_secs(30), client.read_u8()).await.expect(&heard).expect(&heard).into());
+    }
+    heard
+}
+
+async fn get(client: &mut TcpStream, headers: &str) -> String {
+    say(client, &format!("GET / HTTP/1.1\r\nhost: a.test:80\r\n{headers}\r\n"), "\r\n\r\n").await
+}
+
+#[tokio::test]
+async fn a_client_cannot_say_who_it_is_nor_upgrade_past_the_routes() {
+    let mut client = TcpStream::connect(start(false).await.2).await.unwrap();
+    let claims = "X-Forwarded-For: lie\r\nX_Forwarded_Host: lie\r\nForwarded: lie\r\nConnection: x-real-ip, upgrade\r\nUpgrade: h2c\r\n";
+    let seen = get(&mut client, claims).await;
+    assert!(
+        seen.starts_with("HTTP/1.1 200")
+            && !seen.contains("lie")
+            && seen.contains("x-real-ip: 127.0.0.1")
+            && seen.contains("\nhost: a.test:80"),
+        "{seen}"
+    );
+}
+
+#[tokio::test]
+async fn an_upload_and_a_websocket_flow_on_when_their_route_is_gone() {
+    let (mut server, _, address) = start(false).await;
+    let [mut upload, mut socket] = [TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap()];
+    say(&mut upload, "PUT / HTTP/1.1\r\nhost: a.test\r\ncontent-length: 99000000000\r\n\r\nfirst", "first").await;
+    assert!(get(&mut socket, "connection: Upgrade\r\nupgrade: websocket\r\n").await.starts_with("HTTP/1.1 101"));
+    server.apply(Config::default());
+    assert_eq!([say(&mut upload, "more", "more").await, say(&mut socket, "more", "more").await], ["more"; 2]);
+    assert!(get(&mut TcpStream::connect(address).await.unwrap(), "").await.starts_with("HTTP/1.1 404"));
+}
+
+#[tokio::test]
+async fn a_dead_endpoint_is_passed_over() {
+    let ((mut server, mut config, address), dead) = (start(false).await, TcpSocket::new_v4().unwrap());
+    dead.bind("127.0.0.1:0".parse().unwrap()).unwrap();
+    config.routes[0].backend.endpoints.insert(0, dead.local_addr().unwrap());
+    for code in ["200", "502", "503"] {
+        server.apply(config.clone());
+        assert_eq!(&get(&mut TcpStream::connect(address).await.unwrap(), "").await[9..12], code);
+        config.routes[0].backend.endpoints.pop();
+    }
+}
+
+#[tokio::test]
+async fn headers_without_end_are_cut_off_whether_fast_or_slow() {
+    let address = start(false).await.2;
+    let [mut fast, mut slow] = [TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap()];
+    assert!(say(&mut fast, &format!("GET / HTTP/1.1\r\n{}", "a: b\r\n".repeat(200)), "\r\n").await.contains("431"));
+    slow.write_all(b"GET / HTTP/1.1\r\na: b\r\n").await.unwrap();
+    assert!(tokio::time::timeout(std::time::Duration::from_secs(60), slow.read_u8()).await.unwrap().is_err());
+}
+
+#[tokio::test]
+async fn grpc_passes_with_its_trailers_under_the_one_certificate_that_fits() {
+    let (mut server, mut config, address) = start(true).await;
+    let [own, other] = ["a.test", "b.test"].map(|name| rcgen::generate_simple_self_signed([name.to_owned()]).unwrap());
+    config.certificates = [(&own, &other), (&other, &other), (&own, &own)]
+        .map(|(chain, key)| Certificate {
+            hosts: vec!["a.test".to_owned()],
+            chain_pem: chain.cert.pem(),
+            key_pem: key.signing_key.serialize_pem(),
+        })
+        .into();
+    assert!(
+        matches!(&server.apply(config).problems[..], [(0, first), (1, second)] if first.contains("no pair") && second.contains("not for a.test"))
+    );
+
+    let mut roots = rustls::RootCertStore::empty();
+    roots.add(own.cert.der().clone()).unwrap();
+    let tls =
+        tokio_rustls::TlsConnector::from(Arc::new(rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth()));
+    let stream = tls.connect("a.test".try_into().unwrap(), TcpStream::connect(address).await.unwrap()).await.unwrap();
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
+    tokio::spawn(connection);
+    let trailers = HeaderMap::from_iter([("grpc-status".parse().unwrap(), 0.into())]);
+    let body = Full::new(Bytes::from("call")).with_trailers(std::future::ready(Some(Ok(trailers.clone()))));
+    let answer = sender
+        .send_request(Request::post("https://a.test/a.B/C").header("content-type", "application/grpc").body(body).unwrap())
+        .await
+        .unwrap();
+    assert_eq!(["seen-as", "x-forwarded-proto"].map(|name| &answer.headers()[name]), ["HTTP/2.0", "https"]);
+    assert_eq!(answer.collect().await.unwrap().trailers(), Some(&trailers));
+}
