@@ -74,6 +74,19 @@ pub fn objects(facts: &Facts) -> Vec<Value> {
     objects.extend(SYSTEM_PRIORITIES.map(
         |(name, value)| json!({"apiVersion": "scheduling.k8s.io/v1", "kind": "PriorityClass", "metadata": {"name": name}, "value": value}),
     ));
+    objects.push(json!({
+        "apiVersion": "storage.k8s.io/v1", "kind": "StorageClass",
+        "metadata": {"name": "standard", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}},
+        "provisioner": trierarch_api::volumes::BUILT_IN, "volumeBindingMode": "WaitForFirstConsumer", "allowVolumeExpansion": true,
+    }));
+    objects.push(json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "IngressClass", "spec": {"controller": "trierarch.io/ingress"},
+        "metadata": {"name": trierarch_api::ingress::CLASS, "annotations": {"ingressclass.kubernetes.io/is-default-class": "true"}},
+    }));
+    objects.push(json!({
+        "apiVersion": "networking.k8s.io/v1", "kind": "ServiceCIDR", "metadata": {"name": "kubernetes"},
+        "spec": {"cidrs": [format!("{}/{}", nth_address(facts.service_cidr, 0), facts.service_cidr.1)]},
+    }));
     // without a selector: every node answers by itself, so there are no endpoints to list
     objects.push(json!({
         "apiVersion": "v1", "kind": "Service",

@@ -9,6 +9,7 @@ use trierarch_api::ObjectKey;
 use trierarch_apiserver::aggregation::availability;
 use trierarch_apiserver::local::Patch;
 use trierarch_apiserver::{ApiServer, Local, User};
+use trierarch_controllers::autoscaler::Autoscalers;
 use trierarch_controllers::node_lifecycle::Heard;
 use trierarch_controllers::resources::CONFIG_MAPS;
 use trierarch_controllers::{Cluster, Controller, Manager};
@@ -145,6 +146,7 @@ async fn start(parts: &Parts, term: Term) -> anyhow::Result<Running> {
     let (store, facts) = (parts.store.clone(), parts.facts.clone());
     controllers.push(Arc::new(Signer::new(parts.authority.clone(), Arc::new(move || masters::reserved(&store, &facts)))));
     controllers.push(Arc::new(TokenSecrets(Arc::clone(&parts.server))));
+    controllers.push(Arc::new(Autoscalers::new(as_cluster.registry(), crate::readings::of(Arc::clone(&parts.server)))));
     let controllers = Manager::start_these(Arc::clone(&as_cluster), Arc::clone(&clock), controllers).await;
     let scheduler = Scheduler::start(binder, clock, trierarch_scheduler::Config::default()).await;
     let periodic = tokio::spawn(periodic(parts.clone(), local("system:apiserver"), heard, steady));

@@ -19,6 +19,7 @@ pub mod master;
 pub mod masters;
 mod pings;
 pub mod raft_api;
+mod readings;
 pub mod registry;
 pub mod replication;
 pub mod signer;

@@ -158,6 +158,12 @@ impl SchedulerCluster for InProcess {
         self.local.delete(&key, LocalDelete { uid: Some(pod.uid.clone()), ..LocalDelete::default() }).await.map(drop)
     }
 
+    async fn select_node(&self, claim: &Object, node: &str) -> Result<(), ApiError> {
+        let metadata =
+            json!({"resourceVersion": claim.resource_version.to_string(), "annotations": {trierarch_api::volumes::SELECTED_NODE: node}});
+        self.local.patch(&claim.key(), Patch::Merge, json!({"metadata": metadata}), None).await.map(drop)
+    }
+
     async fn create_event(&self, namespace: &str, event: Value) -> Result<(), ApiError> {
         self.local.create(&EVENTS, namespace, event).await.map(drop)
     }

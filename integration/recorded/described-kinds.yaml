@@ -9,7 +9,6 @@ steps:
     body: {metadata: {name: b}, spec: {selector: {matchLabels: {a: c}}, minReadySeconds: -1, template: *template}}
   - do: POST /api/v1/namespaces/described/persistentvolumeclaims
     body: {metadata: {name: a}, spec: &claim {accessModes: [ReadWriteOnce], storageClassName: "", resources: {requests: {storage: 1Gi}}}}
-    leave: &unprotected {/metadata/finalizers: no controller would remove it}
   - {do: "GET /api/v1/namespaces/described/persistentvolumeclaims/a?includeObject=None", accept: *table}
   - do: POST /api/v1/namespaces/described/persistentvolumeclaims
     body: {metadata: {name: b}, spec: {volumeMode: Tape}}
@@ -60,7 +59,6 @@ steps:
     body: {metadata: {name: b}, spec: {ingress: [{from: [{}], ports: [{protocol: ICMP}]}]}}
   - do: POST /api/v1/persistentvolumes
     body: {metadata: {name: a}, spec: {accessModes: [ReadWriteMany, ReadWriteOnce], capacity: {storage: 1Gi}, hostPath: {path: /d}}}
-    leave: *unprotected
   - {do: "GET /api/v1/persistentvolumes/a?includeObject=None", accept: *table}
   - do: POST /api/v1/persistentvolumes
     body: {metadata: {name: b}, spec: {capacity: {storage: 1Gi}}}
@@ -81,7 +79,6 @@ steps:
     body: {metadata: {name: b}, spec: {nodeName: a, source: {persistentVolumeName: a}}}
   - do: POST /api/v1/namespaces/described/persistentvolumeclaims
     body: {metadata: {name: b}, spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Gi}}}}
-    leave: *unprotected
   - {do: PATCH /apis/autoscaling/v2/namespaces/described/horizontalpodautoscalers/a, type: &merge application/merge-patch+json, body: {spec: {behavior: {}}}}
   - do: PATCH /apis/autoscaling/v1/namespaces/described/horizontalpodautoscalers/a
     type: *merge

@@ -6,8 +6,8 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use crate::constraints::{self, Node, Wording};
+use crate::json::{texts, word};
 use crate::kind::{GroupResource, Kind};
-use crate::kinds::json::{texts, word};
 use crate::problem::{Path, Problems};
 use crate::rules::Column;
 use crate::schema;

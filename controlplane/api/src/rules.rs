@@ -149,8 +149,11 @@ impl Rules {
         volatile: |_, _| false,
     };
 
-    /// For a kind that the facts describe, and that has no controller yet.
-    pub const INERT: Self = Self { parts: Some(&[]), is_inert: true, ..Self::PLAIN };
+    /// For a kind that the facts describe.
+    pub const DESCRIBED: Self = Self { parts: Some(&[]), ..Self::PLAIN };
+
+    /// The same for one that has no controller yet.
+    pub const INERT: Self = Self { is_inert: true, ..Self::DESCRIBED };
 
     /// The same for a kind that counts generations: of everything but metadata and status.
     #[must_use]

@@ -77,7 +77,7 @@ fn groups(server: &ApiServer) -> Vec<Group> {
         found.entry(row.group.to_string()).or_default().entry(row.version.to_string()).or_default().push(row);
     }
     // a version without rows is an extension server's
-    for ((group, version), _) in documents::versions(server) {
+    for (group, version) in documents::versions(server).into_iter().map(|(name, _)| name).chain([documents::metrics()]) {
         found.entry(group).or_default().entry(version).or_default();
     }
     let rank = |group: &str| ORDER.iter().position(|known| *known == group).unwrap_or(ORDER.len());

@@ -18,7 +18,7 @@ use crate::negotiate;
 use crate::pipeline::encode;
 use crate::proxy::upgrade;
 use crate::request::{Options, RequestInfo};
-use crate::{aggregation, delete, discovery, health, list, node_peers, openapi, patch, read, subresource, watch, write};
+use crate::{aggregation, delete, discovery, health, list, node_peers, openapi, patch, read, resource_metrics, subresource, watch, write};
 
 /// How long a request may take unless it says otherwise.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(34);
@@ -69,7 +69,7 @@ async fn steps(server: &Arc<ApiServer>, mut call: Call, options: Options, info: 
     if limited {
         server.flow.look(info.writes())?;
     }
-    if !node_peers::are_wanted(&user, &info, call.headers.get("user-agent")) {
+    if !is_for_agents(&user, &info, &call, &options) {
         server.authorize(&user, &info)?;
     }
     if info.is_resource && !info.writes() && info.verb != "watch" && !server.unread.has_room() {
@@ -96,6 +96,11 @@ async fn steps(server: &Arc<ApiServer>, mut call: Call, options: Options, info: 
     };
     drop(read.room);
     answer
+}
+
+/// Whether a node asks for what every node is told in short.
+fn is_for_agents(user: &User, info: &RequestInfo, call: &Call, options: &Options) -> bool {
+    node_peers::are_wanted(user, info, call.headers.get("user-agent")) || crate::node_outlines::are_wanted(user, info, options)
 }
 
 /// The size of what a request is about: of its body, and of the object that is there.
@@ -145,6 +150,9 @@ impl Question {
         }
         if !info.is_resource {
             return Box::pin(document(&admitted)).await;
+        }
+        if info.group == resource_metrics::GROUP && info.version == resource_metrics::VERSION {
+            return Ok(Answer::json(200, &Box::pin(resource_metrics::answer(server, info, options)).await?));
         }
         let answer = Box::pin(resource(&admitted)).await;
         let mut warnings = call.warnings.lock().told();
@@ -226,6 +234,7 @@ async fn document(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
             }
             match path.split('/').collect::<Vec<_>>().as_slice() {
                 ["", "api", "v1"] => discovery::resources(admitted, "", "v1"),
+                ["", "apis", resource_metrics::GROUP, resource_metrics::VERSION] => Ok(Answer::json(200, &resource_metrics::resources())),
                 ["", "apis", group] => discovery::group(admitted, group),
                 ["", "apis", group, version] => discovery::resources(admitted, group, version),
                 ["", "api", ..] => Err(ApiError::no_such_path()),
@@ -279,7 +288,7 @@ async fn resource(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
     if !kind.allows(verb) {
         return Err(method_not_allowed());
     }
-    if node_peers::are_wanted(admitted.user, info, admitted.call.headers.get("user-agent")) {
+    if is_for_agents(admitted.user, info, admitted.call, admitted.options) {
         return Box::pin(node_peers::request(admitted, &kind)).await;
     }
     match verb {

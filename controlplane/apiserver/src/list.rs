@@ -32,8 +32,8 @@ use crate::view::{StoreSnapshot, object_of, store_error};
 pub struct Selection {
     labels: LabelSelector,
     fields: FieldSelector,
-    /// The row of a custom kind: its selectable fields differ by version, and change.
-    custom: Option<Arc<Kind>>,
+    /// The row that was asked for, where its selectable fields may differ from those of the stored object's.
+    asked: Option<Arc<Kind>>,
 }
 
 impl Selection {
@@ -51,7 +51,7 @@ impl Selection {
                 return Err(ApiError::bad_request(unknown_field(kind, &term.field)));
             }
         }
-        Ok(Self { labels, fields, custom: kind.custom.is_some().then(|| Arc::new(kind.clone())) })
+        Ok(Self { labels, fields, asked: (kind.custom.is_some() || kind.stored_as.is_some()).then(|| Arc::new(kind.clone())) })
     }
 
     /// Whether it takes everything.
@@ -68,7 +68,12 @@ impl Selection {
             || self.fields.matches(|field| match field {
                 "metadata.name" => Some(object.name.clone()),
                 "metadata.namespace" => Some(object.namespace.clone()),
-                other => self.custom.as_ref().unwrap_or(&object.kind).field(&object.value(), other),
+                other => match self.asked.as_ref().unwrap_or(&object.kind) {
+                    row if row.custom.is_none() && row.stored_as.is_some() => {
+                        row.field(&crate::pipeline::convert::converted(&object.kind, row, &object.value()), other)
+                    }
+                    row => row.field(&object.value(), other),
+                },
             })
     }
 

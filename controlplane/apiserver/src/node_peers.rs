@@ -27,7 +27,7 @@ pub(crate) fn are_wanted(user: &User, info: &RequestInfo, user_agent: Option<&st
         && user.node_name().is_some_and(|node| !node.is_empty())
 }
 
-/// Answers a list or a watch.
+/// Answers a list or a watch, of nodes or of [outlines](crate::node_outlines).
 pub(crate) async fn request(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Result<Answer, ApiError> {
     if admitted.options.get("labelSelector").is_some_and(|selector| !selector.is_empty()) {
         return Err(ApiError::bad_request("an agent asks for all nodes, without a label selector"));
@@ -42,11 +42,14 @@ pub(crate) async fn request(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Result
     let snapshot = admitted.server.fresh_snapshot(admitted.deadline).await?;
     let items: Vec<Value> = snapshot.list(&kind.storage(), None).iter().map(|node| shown(&node.value(), &own)).collect();
     let list_meta = json!({ "resourceVersion": snapshot.revision().to_string() });
-    Ok(Answer::json(200, &json!({"kind": "NodeList", "apiVersion": "v1", "metadata": list_meta, "items": items})))
+    Ok(Answer::json(200, &json!({"kind": kind.list_kind(), "apiVersion": kind.api_version(), "metadata": list_meta, "items": items})))
 }
 
 /// The node that asks as it is, and of any other one the name, the address and the block of pods.
 fn shown(node: &Value, own: &str) -> Value {
+    if node["kind"] != "Node" {
+        return crate::node_outlines::shown(node, own);
+    }
     let metadata = &node["metadata"];
     if metadata["name"] == own {
         return node.clone();

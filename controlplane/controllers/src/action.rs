@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use trierarch_api::{GroupResource, Object, ObjectKey, Subresource};
 
-use crate::cluster::{DeleteOptions, PatchKind};
+use crate::cluster::{DeleteOptions, PatchKind, Propagation};
+use crate::pod_facts::{Availability, availability};
 
 /// What a controller decided for one key.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -34,6 +36,42 @@ impl Plan {
     pub fn look_again_in(&mut self, delay: Duration) {
         self.requeue_after = Some(self.requeue_after.map_or(delay, |before| before.min(delay)));
     }
+
+    /// Whether so many seconds have passed since a time, or there is none. If not, the plan looks again when they have.
+    pub(crate) fn has_passed(&mut self, since: Option<Timestamp>, seconds: i64, now: Timestamp) -> bool {
+        const LONGEST: Duration = Duration::from_secs(86_400);
+        let left = since
+            .map(|since| SignedDuration::from_secs(seconds).saturating_sub(now.duration_since(since)))
+            .filter(SignedDuration::is_positive);
+        left.inspect(|left| self.look_again_in(left.unsigned_abs().min(LONGEST))).is_none()
+    }
+
+    /// Whether a pod stays and has been ready for long enough. If only time is missing, the plan looks again then.
+    pub(crate) fn is_available(&mut self, pod: &Object, min_ready_seconds: i64, now: Timestamp) -> bool {
+        let state = availability(&pod.value(), min_ready_seconds, now);
+        if let Availability::In(left) = state {
+            self.look_again_in(left);
+        }
+        state == Availability::Available && crate::pod_facts::is_active(pod)
+    }
+}
+
+impl From<Vec<Action>> for Plan {
+    fn from(actions: Vec<Action>) -> Self {
+        Self { actions, ..Self::nothing() }
+    }
+}
+
+impl From<Action> for Plan {
+    fn from(action: Action) -> Self {
+        vec![action].into()
+    }
+}
+
+impl From<Report> for Plan {
+    fn from(report: Report) -> Self {
+        Action::Record(report).into()
+    }
 }
 
 /// A new status.
@@ -46,6 +84,16 @@ pub struct StatusWrite {
 }
 
 impl StatusWrite {
+    /// The object with these fields in its status, unless it would be stored as it is. Other fields stay.
+    pub(crate) fn with(object: &Object, fields: Value) -> Option<Self> {
+        let mut part = json!({"status": object.value()["status"]});
+        for (name, value) in fields.as_object()? {
+            part["status"][name] = value.clone();
+        }
+        trierarch_api::decode::normalise(&object.kind, &mut part);
+        Self::if_changed(object, &part["status"])
+    }
+
     /// The object with this status, unless it has it already.
     pub fn if_changed(object: &Object, status: &impl serde::Serialize) -> Option<Self> {
         let before = object.value();
@@ -130,6 +178,25 @@ impl Action {
             options: DeleteOptions { uid: Some(object.uid.0.clone()), ..DeleteOptions::default() },
             reports: Reports::default(),
         }
+    }
+
+    /// The same with all that it owns: by default a job's pods would stay.
+    pub(crate) fn delete_with_dependents(object: &Object) -> Self {
+        let options =
+            DeleteOptions { uid: Some(object.uid.0.clone()), propagation: Some(Propagation::Background), ..DeleteOptions::default() };
+        Self::Delete { key: object.key(), options, reports: Reports::default() }
+    }
+
+    /// Whatever else has changed in the object meanwhile.
+    pub(crate) fn remove_finalizer(object: &Object, finalizer: &str) -> Self {
+        let patch = json!({"metadata": {"uid": object.uid.0, "$deleteFromPrimitiveList/finalizers": [finalizer]}});
+        Self::Patch { key: object.key(), kind: PatchKind::Strategic, patch, subresource: None }
+    }
+
+    /// Whatever else has changed in the object meanwhile. Conditions merge by their type.
+    pub(crate) fn merge_status(object: &Object, status: Value) -> Self {
+        let patch = json!({"metadata": {"uid": object.uid.0}, "status": status});
+        Self::Patch { key: object.key(), kind: PatchKind::Strategic, patch, subresource: Some(Subresource::Status) }
     }
 
     /// A delete without grace of exactly this object.

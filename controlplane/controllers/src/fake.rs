@@ -208,8 +208,9 @@ impl FakeCluster {
     }
 
     /// The object as it would be stored, or what the API server would say.
-    fn check(&self, resource: &GroupResource, object: Value, old: Option<&Value>, status: bool) -> Result<Value, ApiError> {
+    fn check(&self, resource: &GroupResource, mut object: Value, old: Option<&Value>, status: bool) -> Result<Value, ApiError> {
         let kind = self.registry.by_storage(resource).ok_or_else(ApiError::no_such_path)?;
+        merge_patch(&mut object, &json!({"apiVersion": kind.api_version(), "kind": kind.kind}));
         let (mut object, _) = decode::checked(&kind, object)?.finish(&kind, FieldValidation::Strict)?;
         kind.fill(&mut object);
         decode::normalise(&kind, &mut object);
@@ -319,6 +320,11 @@ impl FakeCluster {
         let before = self.get(&key.resource, &key.namespace, &key.name);
         let mut after = Value::clone(&before.ok_or_else(|| ApiError::not_found(&key.resource, &key.name))?.value());
         merge_patch(&mut after, patch);
+        if let Some(gone) = trierarch_api::json::unset(&mut after["metadata"], "$deleteFromPrimitiveList/finalizers")
+            && let Some(finalizers) = after["metadata"]["finalizers"].as_array_mut()
+        {
+            finalizers.retain(|finalizer| *finalizer != gone[0]);
+        }
         match subresource {
             Some(Subresource::Status) => self.write_status(key, &after),
             _ => self.checked_replace(key, after, false),

@@ -11,11 +11,17 @@ use std::sync::Arc;
 use jiff::Timestamp;
 
 pub mod action;
+pub mod autoscaler;
+mod children;
 pub mod clock;
 pub mod cluster;
+mod conditions;
+mod cron_job;
+mod daemon_set;
 pub mod definitions;
 pub mod departure;
 pub mod deployment;
+mod disruption;
 pub mod endpoint_slice;
 pub mod endpoint_slice_mirroring;
 pub mod endpoints;
@@ -23,25 +29,36 @@ pub mod event_ttl;
 pub mod events;
 #[cfg(any(test, feature = "fake"))]
 pub mod fake;
+mod fencing;
 pub mod garbage_collector;
+mod history;
+mod job;
+mod keys;
 pub mod manager;
 mod names;
 pub mod namespace;
+mod node_addresses;
 pub mod node_ipam;
 pub mod node_lifecycle;
 pub mod perform;
 mod pod_facts;
 pub mod pod_gc;
+mod policy_status;
 pub mod replica_set;
 pub mod resource_quota;
 pub mod resources;
 pub mod role_aggregation;
 pub mod root_ca;
 pub mod runner;
+mod scalable;
 pub mod service_account;
 mod service_pods;
+mod stateful_set;
 pub mod taint_eviction;
+mod volumes;
 pub mod work_queue;
+#[cfg(test)]
+mod world;
 
 pub use action::{Action, Plan, Report};
 pub use clock::Clock;
@@ -77,6 +94,15 @@ pub fn all_hearing(
         Arc::new(replica_set::ReplicaController::new(replica_set::Flavour::ReplicaSet)),
         Arc::new(replica_set::ReplicaController::new(replica_set::Flavour::ReplicationController)),
         Arc::new(deployment::DeploymentController),
+        Arc::new(stateful_set::StatefulSets),
+        Arc::new(daemon_set::DaemonSets),
+        Arc::new(job::Jobs),
+        Arc::new(cron_job::CronJobs),
+        Arc::new(disruption::Budgets(Arc::clone(&registry))),
+        Arc::new(fencing::Fencing::default()),
+        Arc::new(volumes::Volumes),
+        Arc::new(node_addresses::NodeAddresses),
+        Arc::new(policy_status::PolicyStatus(Arc::clone(&registry))),
         Arc::new(endpoints::EndpointsController),
         Arc::new(endpoint_slice::EndpointSliceController),
         Arc::new(endpoint_slice_mirroring::Mirroring),

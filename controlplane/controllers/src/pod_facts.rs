@@ -5,6 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::Value;
 use trierarch_api::Object;
+use trierarch_api::json::items;
 
 /// `status.phase`, empty before it is set.
 pub(crate) fn phase(pod: &Value) -> &str {
@@ -49,6 +50,24 @@ pub(crate) fn is_ready(pod: &Value) -> bool {
 /// Since when the pod has been ready; `None` when it is not.
 pub(crate) fn ready_since(pod: &Value) -> Option<Timestamp> {
     condition(pod, "Ready").filter(|ready| ready["status"] == "True").and_then(|ready| time(&ready["lastTransitionTime"]))
+}
+
+/// When its last container ended; for a pod that ran none, or still runs, when it was last heard of.
+pub(crate) fn ended_at(pod: &Object) -> Option<Timestamp> {
+    let status = &pod.value()["status"];
+    let containers = items(status, "containerStatuses").chain(items(status, "initContainerStatuses"));
+    let changed = || items(status, "conditions").filter_map(|condition| time(&condition["lastTransitionTime"])).max();
+    containers
+        .filter_map(|container| time(&container["state"]["terminated"]["finishedAt"]))
+        .max()
+        .or_else(changed)
+        .or(pod.creation_timestamp)
+}
+
+/// How long an ended pod is still left in its place: one that its node refuses would be made again as fast as the store writes.
+pub(crate) fn replaceable_in(pod: &Object, now: Timestamp) -> Option<Duration> {
+    const LIFE_MIN: Duration = Duration::from_secs(5);
+    LIFE_MIN.checked_sub(now.duration_since(pod.creation_timestamp?).unsigned_abs()).filter(|left| !left.is_zero())
 }
 
 /// How available a pod is.

@@ -10,7 +10,7 @@ use actix::{ActorFutureExt, Addr};
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use trierarch_api::snapshot::Change;
-use trierarch_api::{ObjectKey, Snapshot};
+use trierarch_api::{Object, ObjectKey, Snapshot};
 
 use crate::action::Plan;
 use crate::clock::Clock;
@@ -32,6 +32,12 @@ pub struct Context<'a> {
     pub now: Timestamp,
     /// Why the last plan for this key could not be performed.
     pub failure: Option<&'a Failure>,
+}
+
+impl Context<'_> {
+    pub(crate) fn get(&self, key: &ObjectKey) -> Option<Arc<Object>> {
+        self.view.get(&key.resource, &key.namespace, &key.name)
+    }
 }
 
 /// A controller: which keys there are, which of them a change concerns, and what to do about one.

@@ -124,6 +124,16 @@ impl Scheduler {
                 };
                 self.spawn_quiet(work, ctx);
             }
+            Effect::SelectNode { claims, node } => {
+                let work = async move { futures::future::join_all(claims.iter().map(|claim| cluster.select_node(claim, &node))).await };
+                ctx.spawn(work.into_actor(self).map(|outcomes, actor, ctx| {
+                    actor.in_flight -= 1;
+                    if outcomes.iter().any(Result::is_err) {
+                        actor.core.selection_failed((actor.clock)());
+                    }
+                    actor.drive(ctx);
+                }));
+            }
             Effect::Gate { pod } => {
                 let work = async move {
                     refuse(&*cluster, &pod, "SchedulingGated", "Scheduling is blocked due to non-empty scheduling gates", None, now).await;

@@ -6,7 +6,7 @@ use async_trait::async_trait;
 use serde_json::Value;
 use tokio::sync::mpsc;
 use trierarch_api::snapshot::Change;
-use trierarch_api::{ApiError, Snapshot};
+use trierarch_api::{ApiError, Object, Snapshot};
 
 /// What a subscriber hears.
 #[derive(Clone)]
@@ -43,6 +43,11 @@ pub trait SchedulerCluster: Send + Sync + 'static {
 
     /// Deletes a pod with its own grace period (a victim of preemption); the uid is a precondition.
     async fn delete_pod(&self, pod: &PodId) -> Result<(), ApiError>;
+
+    /// Annotates a claim, as it was seen, with the node that its volume must reach. A cluster without claims need not have this.
+    async fn select_node(&self, _claim: &Object, _node: &str) -> Result<(), ApiError> {
+        Err(ApiError::no_such_path())
+    }
 
     /// Creates a core/v1 Event.
     async fn create_event(&self, namespace: &str, event: Value) -> Result<(), ApiError>;

@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use trierarch_api::snapshot::Change;
-use trierarch_api::{GroupResource, Object, Snapshot};
+use trierarch_api::{GroupResource, Object, ObjectKey, Snapshot, volumes};
 
 use crate::cluster::PodId;
+use crate::filters::Refusal;
 use crate::place::{Placement, Search};
 use crate::pod::PodInfo;
 use crate::preempt::preempt;
 use crate::queue::{Hope, Queue};
 use crate::snapshot::Nodes;
+use crate::volumes::{Demands, Volumes};
 
 const PODS: GroupResource = GroupResource::new("", "pods");
 const NODES: GroupResource = GroupResource::new("", "nodes");
@@ -50,6 +52,8 @@ pub enum Effect {
         /// Who has to go for that.
         victims: Vec<Arc<PodInfo>>,
     },
+    /// It has a place once these claims have volumes there. [`Core::selection_failed`] reports a failure.
+    SelectNode { claims: Vec<Arc<Object>>, node: String },
     /// Gates hold it back: its condition says so.
     Gate { pod: Arc<PodInfo> },
 }
@@ -66,6 +70,9 @@ pub struct Core {
     decisions: u64,
     /// Room reserved on nodes for pods whose victims are leaving, by pod.
     nominated: BTreeMap<String, (String, Arc<PodInfo>)>,
+    volumes: Volumes,
+    /// Waiting pods that have claims, by uid: they are tried at once when one of those changes.
+    claiming: BTreeMap<String, Arc<PodInfo>>,
 }
 
 impl Core {
@@ -80,6 +87,8 @@ impl Core {
             gates_to_tell: Vec::new(),
             decisions: 0,
             nominated: BTreeMap::new(),
+            volumes: Volumes::default(),
+            claiming: BTreeMap::new(),
         }
     }
 
@@ -87,6 +96,11 @@ impl Core {
     pub fn resync(&mut self, view: &dyn Snapshot, now: Timestamp) {
         self.nodes = Nodes::default();
         self.queue = Queue::default();
+        self.volumes = Volumes::default();
+        self.claiming.clear();
+        for object in Volumes::RESOURCES.iter().flat_map(|resource| view.list(resource, None)) {
+            self.volumes.set(object.key(), Some(object));
+        }
         for node in view.list(&NODES, None) {
             self.nodes.set_node(&node);
         }
@@ -118,6 +132,19 @@ impl Core {
         } else if change.resource == NAMESPACES {
             // a namespace selector may now select another one
             self.queue.hope(Hope::PodCame, now);
+        } else if let Some(key) = new.or(old).filter(|_| Volumes::RESOURCES.contains(&change.resource)).map(Object::key) {
+            self.storage_changed(&key, now);
+            self.volumes.set(key, change.new.clone());
+        }
+    }
+
+    fn storage_changed(&mut self, key: &ObjectKey, now: Timestamp) {
+        if key.resource != volumes::CLAIMS {
+            return self.queue.hope(Hope::Storage, now);
+        }
+        for (uid, pod) in self.claiming.extract_if(.., |_, pod| pod.id.namespace == key.namespace && pod.claims.contains(&key.name)) {
+            self.queue.remove(&uid);
+            self.queue.upsert(pod, now);
         }
     }
 
@@ -137,6 +164,7 @@ impl Core {
             self.queue.remove(&info.id.uid);
             self.nominated.remove(&info.id.uid);
             self.assumed.remove(&info.id.uid);
+            self.claiming.remove(&info.id.uid);
             let came = !self.nodes.is_placed(&info.id) || old.is_some_and(|old| old.labels != pod.labels);
             let node = info.node.clone().unwrap_or_default();
             self.nodes.place(&node, Arc::new(info));
@@ -150,11 +178,13 @@ impl Core {
             if pod.gated && old.is_none() {
                 self.gates_to_tell.push(Arc::clone(&pod));
             }
+            self.claiming.entry(pod.id.uid.clone()).and_modify(|known| *known = Arc::clone(&pod));
             self.queue.upsert(pod, now);
         }
     }
 
     fn forget(&mut self, id: &PodId, now: Timestamp) {
+        self.claiming.remove(&id.uid);
         self.queue.remove(&id.uid);
         self.assumed.remove(&id.uid);
         let freed = self.nodes.unplace(id);
@@ -170,15 +200,45 @@ impl Core {
             return Some(Effect::Gate { pod });
         }
         let (pod, _) = self.queue.pop(now)?;
+        if pod.claims.is_empty() {
+            return Some(self.place(pod, Vec::new(), now));
+        }
+        self.claiming.insert(pod.id.uid.clone(), Arc::clone(&pod));
+        Some(match self.volumes.demands(&pod, &self.nodes) {
+            Ok(Demands { terms, unbound }) => self.place(Arc::new(PodInfo { volume_terms: terms, ..PodInfo::clone(&pod) }), unbound, now),
+            Err(why) => {
+                self.nominated.remove(&pod.id.uid);
+                // as with a port, another pod may have the claim
+                self.queue.refused(&pod.id.uid, vec![Refusal::NoVolume, Refusal::Ports], now);
+                Effect::Refuse {
+                    pod,
+                    message: format!("0/{} nodes are available: {why}.", self.nodes.count()),
+                    nominate: None,
+                    victims: Vec::new(),
+                }
+            }
+        })
+    }
+
+    fn place(&mut self, pod: Arc<PodInfo>, mut unbound: Vec<Arc<Object>>, now: Timestamp) -> Effect {
         self.decisions = self.decisions.wrapping_add(1);
         let seed = self.config.seed ^ self.decisions;
         let reserved = self.reserve_for(&pod);
         let placement = self.search.place(&pod, &mut self.nodes, seed);
-        let effect = match placement {
+        match placement {
+            Placement::On(index) if !unbound.is_empty() => {
+                let node = self.nodes.rows()[index].name.clone();
+                self.release(reserved);
+                self.queue.refused(&pod.id.uid, vec![Refusal::NoVolume], now);
+                self.nominated.insert(pod.id.uid.clone(), (node.clone(), pod));
+                unbound.retain(|claim| claim.value()["metadata"]["annotations"][volumes::SELECTED_NODE].is_null());
+                Effect::SelectNode { claims: unbound, node }
+            }
             Placement::On(index) => {
                 let node = self.nodes.rows()[index].name.clone();
                 self.release(reserved);
                 self.nominated.remove(&pod.id.uid);
+                self.claiming.remove(&pod.id.uid);
                 let placed = Arc::new(PodInfo { node: Some(node.clone()), ..PodInfo::clone(&pod) });
                 self.assume(placed);
                 Effect::Bind { pod, node }
@@ -197,8 +257,12 @@ impl Core {
                 self.queue.refused(&pod.id.uid, refused.kinds, now);
                 Effect::Refuse { pod, message, nominate, victims }
             }
-        };
-        Some(effect)
+        }
+    }
+
+    /// A claim could not be told its node.
+    pub fn selection_failed(&mut self, now: Timestamp) {
+        self.queue.hope(Hope::Storage, now);
     }
 
     /// Room that is being made for pods at least as important counts as taken. Says what to take back.

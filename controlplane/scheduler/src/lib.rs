@@ -18,6 +18,7 @@ pub mod snapshot;
 #[cfg(test)]
 mod tests;
 mod topology;
+mod volumes;
 
 pub use actor::{Clock, Handle, Scheduler};
 pub use cluster::{Notice, PodId, SchedulerCluster};

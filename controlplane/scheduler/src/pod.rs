@@ -8,6 +8,7 @@ use trierarch_api::Object;
 use trierarch_api::selector::LabelSelector;
 
 use crate::cluster::PodId;
+use crate::filters::Refusal;
 use crate::resources::{Resources, pod_request};
 
 /// What the scheduler knows of a pod.
@@ -59,6 +60,10 @@ pub struct PodInfo {
     pub prefers: Vec<(i64, PodTerm)>,
     /// Uid of the owner that manages it: its replicas are spread.
     pub owner: Option<String>,
+    /// The names of its claims.
+    pub claims: Vec<String>,
+    /// While it is being placed: what they demand. A node must meet one term of each.
+    pub volume_terms: Vec<(Refusal, Vec<NodeTerm>)>,
 }
 
 /// A port on the host.
@@ -208,6 +213,8 @@ impl PodInfo {
             near: entries(&affinity["podAffinity"][required]).map(term).collect(),
             away: entries(&affinity["podAntiAffinity"][required]).map(term).collect(),
             prefers,
+            claims: trierarch_api::volumes::claim_names(&value).collect(),
+            volume_terms: Vec::new(),
             owner: pod.controller().map(|owner| owner.uid.0.clone()),
         }
     }
@@ -231,7 +238,7 @@ fn host_ports(spec: &Value) -> Vec<HostPort> {
         .collect()
 }
 
-fn node_term(term: &Value) -> NodeTerm {
+pub(crate) fn node_term(term: &Value) -> NodeTerm {
     let requirement = |value: &Value| NodeRequirement {
         key: text(&value["key"]),
         operator: text(&value["operator"]),

@@ -24,6 +24,8 @@ pub enum Hope {
     PodLeft,
     /// A pod came to a node, or its labels changed.
     PodCame,
+    /// A volume, a class or what a driver says has changed.
+    Storage,
 }
 
 impl Hope {
@@ -32,6 +34,7 @@ impl Hope {
         kinds.is_empty()
             || kinds.iter().any(|kind| match self {
                 Self::Node => true,
+                Self::Storage => matches!(kind, Refusal::VolumeAffinity | Refusal::NoVolume),
                 Self::PodLeft => kind.preemption_may_help(),
                 Self::PodCame => matches!(kind, Refusal::Affinity | Refusal::Spread),
             })

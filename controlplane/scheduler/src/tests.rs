@@ -444,3 +444,41 @@ fn what_a_pod_takes_is_given_back() {
     assert_eq!(format!("{:?}", world.core.nodes().rows()), before);
     assert_eq!(world.core.waiting(), 0);
 }
+
+#[test]
+fn a_claim_is_told_the_node_that_has_a_volume_and_its_pod_follows_alone() {
+    use trierarch_api::volumes::{CLAIMS, CLASSES, NO_PROVISIONER, VOLUMES};
+    let mut world = World::new();
+    let put = |world: &mut World, resource: GroupResource, value: &Value| {
+        let object = world.object(&resource, value);
+        world.tell(resource, None, Some(object));
+    };
+    let user = |name: &str| json!({"metadata": {"namespace": "a", "name": name, "uid": name}, "spec": {"volumes": [{"persistentVolumeClaim": {"claimName": "c"}}]}});
+    for name in ["n1", "n2", "n3"] {
+        world.add_node(
+            &json!({"metadata": {"name": name, "uid": name, "labels": {"disk": name}}, "status": {"allocatable": {"pods": "9"}}}),
+        );
+    }
+    world.add_pod(&user("first"));
+    assert!(matches!(world.next(), Some(Effect::Refuse { message, .. }) if message.contains(r#"persistentvolumeclaim "c" not found"#)));
+
+    let mut spec = json!({"storageClassName": "s", "accessModes": ["ReadWriteOncePod"]});
+    let mut claim = json!({"metadata": {"namespace": "a", "name": "c", "uid": "c"}, "spec": spec});
+    spec["nodeAffinity"]["required"]["nodeSelectorTerms"] =
+        json!([{"matchExpressions": [{"key": "disk", "operator": "In", "values": ["n2"]}]}]);
+    put(
+        &mut world,
+        CLASSES,
+        &json!({"metadata": {"name": "s", "uid": "s"}, "provisioner": NO_PROVISIONER, "volumeBindingMode": "WaitForFirstConsumer"}),
+    );
+    put(&mut world, VOLUMES, &json!({"metadata": {"name": "v", "uid": "v"}, "spec": spec}));
+    put(&mut world, CLAIMS, &claim);
+    assert!(matches!(world.next(), Some(Effect::SelectNode { node, claims }) if node == "n2" && claims.len() == 1));
+
+    claim["spec"]["volumeName"] = "v".into();
+    claim["metadata"]["annotations"]["pv.kubernetes.io/bind-completed"] = "yes".into();
+    put(&mut world, CLAIMS, &claim);
+    assert_eq!(world.bound_to(), "n2");
+    world.add_pod(&user("second"));
+    assert!(matches!(world.next(), Some(Effect::Refuse { message, .. }) if message.contains("ReadWriteOncePod")));
+}

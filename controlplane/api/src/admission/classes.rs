@@ -5,12 +5,13 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::forbidden;
+use crate::json::{fill, flag, has, items, made, members, number, or, push, set, word};
 use crate::kind::{GroupResource, Kind};
-use crate::kinds::json::{fill, flag, has, items, made, members, number, or, push, set, word};
 use crate::kinds::pod_policies::SYSTEM_PRIORITIES;
 use crate::kinds::{networking, storage};
 use crate::snapshot::Snapshot;
 use crate::status::ApiError;
+use crate::volumes;
 
 pub const PRIORITIES: GroupResource = GroupResource::new("scheduling.k8s.io", "priorityclasses");
 const RUNTIMES: GroupResource = GroupResource::new("node.k8s.io", "runtimeclasses");
@@ -24,12 +25,9 @@ pub fn apply(snapshot: &dyn Snapshot, kind: &Kind, object: &mut Value) -> Result
             let classes: Vec<_> = snapshot.list(&PRIORITIES, None).iter().map(|class| class.value()).collect();
             return priority(&classes, spec).and_then(|()| runtime(snapshot, spec)).map_err(|why| forbidden(kind, object, &why));
         }
-        ("", "persistentvolumeclaims") => (
-            GroupResource::new("storage.k8s.io", "storageclasses"),
-            storage::DEFAULT_CLASS,
-            "storageClassName",
-            "volume.beta.kubernetes.io/storage-class",
-        ),
+        ("", "persistentvolumeclaims") => {
+            (volumes::CLASSES, storage::DEFAULT_CLASS, "storageClassName", "volume.beta.kubernetes.io/storage-class")
+        }
         ("networking.k8s.io", "ingresses") => (
             GroupResource::new("networking.k8s.io", "ingressclasses"),
             networking::DEFAULT_CLASS,
@@ -45,6 +43,21 @@ pub fn apply(snapshot: &dyn Snapshot, kind: &Kind, object: &mut Value) -> Result
         && !has(&object["metadata"]["annotations"], older)
     {
         set(made(object, "spec"), field, class.name.as_str());
+    }
+    Ok(())
+}
+
+/// `PersistentVolumeClaimResize`
+///
+/// # Errors
+/// 403 for a claim that grows although its class does not let it.
+pub fn check_growth(snapshot: &dyn Snapshot, kind: &Kind, new: &Value, old: &Value) -> Result<(), ApiError> {
+    let size = |claim: &Value| volumes::size(&claim["spec"]["resources"]["requests"]);
+    let may_grow =
+        || snapshot.get(&volumes::CLASSES, "", volumes::class_name(old)).is_some_and(|class| flag(&class.value(), "allowVolumeExpansion"));
+    if kind.is(&volumes::CLAIMS) && size(new) > size(old) && !may_grow() {
+        let why = "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize";
+        return Err(forbidden(kind, new, why));
     }
     Ok(())
 }

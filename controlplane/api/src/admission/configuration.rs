@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use super::matching::Scope;
 use crate::cel::{Expression, Named};
-use crate::kinds::json::{items, word};
+use crate::json::{items, word};
 
 /// Any object of `admissionregistration.k8s.io`: each of its webhooks, or its spec.
 #[derive(Deserialize)]
@@ -19,6 +19,7 @@ pub struct Terms {
     pub scope: Scope,
     pub(super) conditions: Vec<Named>,
     pub(super) variables: Vec<Named>,
+    pub(super) audit_annotations: Vec<Named>,
     /// For each of `validations` or `mutations`: its expression, and that of its message.
     pub(super) steps: Vec<(Expression, Option<Expression>)>,
 }
@@ -42,6 +43,9 @@ impl Terms {
             scope: Scope::of(stated),
             conditions: named("matchConditions"),
             variables: named("variables"),
+            audit_annotations: items(stated, "auditAnnotations")
+                .map(|one| Named { name: word(one, "key").to_owned(), expression: word(one, "valueExpression").to_owned().into() })
+                .collect(),
             steps: validations.chain(mutations).collect(),
             stated: stated.clone(),
         }

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::forbidden;
+use crate::json::{at, has, items, items_mut, made, members, set, word};
 use crate::kind::{GroupResource, Kind};
-use crate::kinds::json::{at, has, items, items_mut, made, members, set, word};
 use crate::quota::{Amounts, amounts, together};
 use crate::snapshot::Snapshot;
 use crate::status::ApiError;

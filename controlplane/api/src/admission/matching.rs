@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use crate::json::{has, items, texts, word};
 use crate::kind::Kind;
-use crate::kinds::json::{has, items, texts, word};
 use crate::selector::LabelSelector;
 
 /// What is known of a request without its objects.

@@ -8,11 +8,12 @@ pub mod matching;
 pub mod pod_security;
 pub mod policy;
 mod standards;
+pub mod type_check;
 
 use serde_json::Value;
 
+use crate::json::{at, or};
 use crate::kind::Kind;
-use crate::kinds::json::{at, or};
 use crate::status::ApiError;
 
 fn forbidden(kind: &Kind, object: &Value, why: &str) -> ApiError {

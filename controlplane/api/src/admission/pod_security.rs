@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::forbidden;
 use super::standards::{Level, violations};
+use crate::json::{at, items, members};
 use crate::kind::{GroupResource, Kind};
-use crate::kinds::json::{at, items, members};
 use crate::kinds::pod_warnings;
 use crate::problem::{Path, Problems};
 use crate::snapshot::Snapshot;
@@ -76,6 +76,14 @@ pub fn review(snapshot: &dyn Snapshot, kind: &Kind, new: &Value, old: Option<&Va
         .map(|why| format!("would violate {why}"))
         .into_iter()
         .collect())
+}
+
+/// What the standard that a namespace audits by has against a pod, or a pod's template.
+pub fn audit(snapshot: &dyn Snapshot, kind: &Kind, new: &Value) -> Option<String> {
+    let pod =
+        Some(new).filter(|_| kind.plural == "pods").or_else(|| Some(pod_warnings::template(new)?.0)).filter(|_| kind.custom.is_none())?;
+    let namespace = snapshot.get(&GroupResource::new("", "namespaces"), "", at(new, "/metadata/namespace"))?;
+    Some(format!("would violate {}", Standard::of(&namespace.value(), "audit")?.against(pod)?))
 }
 
 fn images(pod: &Value) -> Vec<&Value> {

@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::configuration::Terms;
 use crate::cel::{Authorize, Expression, Machine, Val};
+use crate::json::{or, word};
 use crate::kind::{Kind, Registry};
-use crate::kinds::json::{or, word};
 use crate::merge::granular::{self, Shape};
 use crate::selector::LabelSelector;
 use crate::snapshot::Snapshot;
@@ -83,6 +83,22 @@ impl Terms {
             }
         }
         denials
+    }
+
+    /// The keys and values of the audit annotations that have one.
+    ///
+    /// # Errors
+    /// That of the first expression which fails.
+    pub fn audit(&self, input: Input<'_>) -> Result<Vec<(&str, String)>, String> {
+        let mut found = Vec::new();
+        if !self.audit_annotations.is_empty() && self.conditions_hold(input) == Ok(true) {
+            let mut machine = self.machine(input);
+            for annotation in &self.audit_annotations {
+                let value = run(&mut machine, &annotation.expression)?;
+                found.extend(value.as_str().filter(|text| !text.is_empty()).map(|text| (annotation.name.as_str(), text.to_owned())));
+            }
+        }
+        Ok(found)
     }
 
     /// The object after all mutations.

@@ -1,5 +1,5 @@
 //! What can be told of an expression before it runs: its syntax, that its names, functions and fields exist, and the type of a plain result.
-//! Operands of the wrong type show only when it runs.
+//! Of operands only text, integers and booleans are told apart; other wrong ones show when it runs.
 
 use cel::IdedExpr;
 use cel::common::ast::{CallExpr, Expr, LiteralValue};
@@ -29,6 +29,15 @@ impl Expression {
 
     pub(crate) fn uses(&self, name: &str) -> bool {
         self.source.contains(name) && self.tree().is_ok_and(|tree| tree.references().has_variable(name))
+    }
+}
+
+fn scalar(kind: &Type) -> Option<&'static str> {
+    match kind {
+        Type::String => Some("string"),
+        Type::Bool => Some("bool"),
+        Type::Int32 | Type::Int64 => Some("int"),
+        _ => None,
     }
 }
 
@@ -95,7 +104,14 @@ impl<'a> Checker<'a> {
         }
         self.all(call.target.as_deref().filter(|_| namespace.is_none()).into_iter().collect())?;
         self.names.extend(names.iter().filter_map(identifier).map(|name| (name, &ANY)));
-        self.all(arguments.iter().collect())?;
+        let operands = arguments.iter().map(|tree| self.of(tree).map(scalar)).collect::<Result<Vec<_>, _>>()?;
+        let symbol = name.trim_matches('_');
+        if let [Some(left), Some(right)] = operands[..]
+            && left != right
+            && "== != < <= > >= + - * / % && ||".split(' ').any(|known| known == symbol)
+        {
+            return Err(self.mistake(symbol, 0, &format!("found no matching overload for '{name}' applied to '({left}, {right})'")));
+        }
         Ok(match name {
             "_==_" | "_!=_" | "_<_" | "_<=_" | "_>_" | "_>=_" | "_&&_" | "_||_" | "!_" | "@in" => &BOOL,
             "size" | "int" => &NUMBER,

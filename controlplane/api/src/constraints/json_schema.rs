@@ -5,7 +5,7 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::{Check, INT_OR_STRING, Node, Rule};
-use crate::kinds::json::{flag, items, members, texts, word};
+use crate::json::{flag, items, members, texts, word};
 use crate::schema::{self, Field, ListType, Reference, Schema, Type};
 
 impl Node {

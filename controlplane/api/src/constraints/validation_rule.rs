@@ -4,8 +4,8 @@ use serde_json::Value;
 
 use super::Node;
 use crate::cel::{Error, Expression, Machine, Val};
+use crate::json::{flag, or, word};
 use crate::json_path;
-use crate::kinds::json::{flag, or, word};
 use crate::problem::{Path, Problems};
 
 #[derive(Debug)]

@@ -7,9 +7,9 @@ use serde_json::{Value, json};
 
 use super::definition::{Definition, Version, holds, version_rank};
 use crate::constraints::Node;
+use crate::json::{at, has, number, or, word};
 use crate::json_path;
 use crate::kind::{GroupResource, Kind, Scope, Subresource};
-use crate::kinds::json::{at, has, number, or, word};
 use crate::object::Object;
 use crate::rules::{self, RequestFacts, Rules};
 

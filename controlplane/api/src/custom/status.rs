@@ -7,8 +7,8 @@ use serde_json::{Value, json};
 
 use super::definition::{Definition, holds};
 use super::{DEFINITIONS, FINALIZER};
+use crate::json::{at, items, made, push, texts, word};
 use crate::kind::Registry;
-use crate::kinds::json::{at, items, made, push, texts, word};
 use crate::rules::copy_field;
 use crate::snapshot::Snapshot;
 

@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use crate::cel::Expression;
 use crate::constraints::{Node, Wording};
-use crate::kinds::json::{count, flag, has, items, members, texts, word};
+use crate::json::{count, flag, has, items, members, texts, word};
 use crate::problem::{Path, Problems};
 use crate::schema::{ListType, Type};
 use crate::{json_path, pattern};

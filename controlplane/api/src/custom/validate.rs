@@ -6,8 +6,8 @@ use serde_json::Value;
 
 use super::structural;
 use crate::constraints::Node;
+use crate::json::{at, count, flag, has, items, texts, word};
 use crate::kinds::admission::{client_config, review_versions};
-use crate::kinds::json::{at, count, flag, has, items, texts, word};
 use crate::problem::{Path, Problems};
 use crate::{formats, json_path, names};
 

@@ -5,10 +5,10 @@ use serde_json::Value;
 
 use super::age::age;
 use super::extensions::CATEGORIES;
-use super::json::{at, count, has, items, number, selector_text, texts, word};
 use super::row::{SELECTOR, STATUS, cells, cluster};
 use crate::cel::Expression;
 use crate::formats::Url;
+use crate::json::{at, count, has, items, number, selector_text, texts, word};
 use crate::kind::Kind;
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules};

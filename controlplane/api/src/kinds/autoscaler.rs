@@ -4,8 +4,8 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::age::age;
-use super::json::{at, fill, has, inner, items, made, number, or, push, set, unset, word};
 use super::row::{STATUS, cells, namespaced, shown};
+use crate::json::{at, fill, has, inner, items, made, number, or, push, set, unset, word};
 use crate::kind::Kind;
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules};
@@ -43,11 +43,11 @@ const RULES: Rules = Rules {
         AGE_COLUMN,
     ],
     cells: table_cells,
-    ..Rules::INERT.counted()
+    ..Rules::DESCRIBED.counted()
 };
 
 /// The field that a metric's type names.
-fn source(metric: &Value) -> String {
+pub fn source(metric: &Value) -> String {
     let (first, rest) = word(metric, "type").split_at_checked(1).unwrap_or_default();
     first.to_lowercase() + rest
 }

@@ -4,12 +4,13 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::age::{age, since};
-use super::json::{at, container_cells, count, fill, flag, has, made, number, or, selector_text, word};
 use super::row::{CONTAINERS_COLUMN, IMAGES_COLUMN, SELECTOR, SELECTOR_COLUMN, STATUS, cells, first_true, namespaced};
 use super::{pod_warnings, workload};
+use crate::json::{at, container_cells, count, fill, flag, has, made, number, or, selector_text, word};
 use crate::kind::Kind;
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, RequestFacts, Rules, drop_status};
+use crate::schedule::{Schedule, zone};
 use crate::selector::LabelSelector;
 
 pub(super) fn rows() -> Vec<Kind> {
@@ -45,7 +46,7 @@ const JOB: Rules = Rules {
         SELECTOR_COLUMN,
     ],
     cells: job_cells,
-    ..Rules::INERT.counted()
+    ..Rules::DESCRIBED.counted()
 };
 
 const CRON_JOB: Rules = Rules {
@@ -71,7 +72,7 @@ const CRON_JOB: Rules = Rules {
         let (zone, suspend) = (or(word(spec, "timeZone"), "<none>"), if flag(spec, "suspend") { "True" } else { "False" });
         cells![object, word(spec, "schedule"), zone, suspend, count(status, "active"), last, age(object, now), containers, images, "<none>"]
     },
-    ..Rules::INERT.counted()
+    ..Rules::DESCRIBED.counted()
 };
 
 /// Not in the facts, since a CronJob's template has the same type and none of these.
@@ -119,6 +120,11 @@ fn job_spec(spec: &Value, path: &Path, problems: &mut Problems) {
     if at(spec, "/template/spec/restartPolicy") == "Always" {
         problems.required(&path.child("template.spec.restartPolicy"), r#"valid values: "OnFailure", "Never""#);
     }
+    for field in
+        ["backoffLimitPerIndex", "successPolicy"].into_iter().filter(|field| has(spec, field) && spec["completionMode"] != "Indexed")
+    {
+        problems.invalid(&path.child(field), spec[field].clone(), "requires indexed completion mode");
+    }
     if spec["completionMode"] == "Indexed" && !has(spec, "completions") {
         problems.required(&path.child("completions"), "when completion mode is Indexed");
     }
@@ -130,13 +136,11 @@ fn cron_job(object: &Value, _: &Path, problems: &mut Problems) {
     if name.len() > 52 {
         problems.invalid(&Path::new("metadata.name"), name, "must be no more than 52 characters");
     }
-    let fields: Vec<&str> = schedule.split_whitespace().collect();
-    if !schedule.is_empty() && !schedule.starts_with('@') && fields.len() != 5 {
-        problems.invalid(
-            &Path::new("spec.schedule"),
-            schedule,
-            format!("expected exactly 5 fields, found {}: [{}]", fields.len(), fields.join(" ")),
-        );
+    if let Some(why) = Schedule::parse(schedule, jiff::tz::TimeZone::UTC).err().filter(|_| !schedule.is_empty()) {
+        problems.invalid(&Path::new("spec.schedule"), schedule, why);
+    }
+    if let Err(why) = zone(object["spec"]["timeZone"].as_str()) {
+        problems.invalid(&Path::new("spec.timeZone"), at(object, "/spec/timeZone"), why);
     }
 }
 

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::age;
-use super::json::{count, members};
+use crate::json::{count, members};
 use crate::names;
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules, as_given, as_given_update};

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::json::{count, flag, has, items, members, number, word};
 use super::volume_validate::{field_reference, local_path, resource_reference};
+use crate::json::{count, flag, has, items, members, number, word};
 use crate::names;
 use crate::problem::{Path, Problems};
 use crate::quantity::Quantity;

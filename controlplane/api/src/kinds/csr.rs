@@ -6,7 +6,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::age;
-use super::json::{count, has, items, made, number, or, set, word};
+use crate::json::{count, has, items, made, number, or, set, word};
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, RequestFacts, Rules, copy_field, drop_status, keep_all_but_status, keep_status};
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::age;
-use super::json::{count, has, items, items_mut, or, set, unset, word};
+use crate::json::{count, has, items, items_mut, or, set, unset, word};
 use crate::names;
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, RequestFacts, Rules, bump_generation};
@@ -20,7 +20,7 @@ pub const RULES: Rules = Rules {
             if !has(port, "name") {
                 set(port, "name", "");
             }
-            super::json::fill(port, "protocol", "TCP");
+            crate::json::fill(port, "protocol", "TCP");
         }
     },
     prepare_create: crate::rules::first_generation,

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::age;
-use super::json::{count, fill, items, items_mut, number, word};
+use crate::json::{count, fill, items, items_mut, number, word};
 use crate::names;
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules, as_given, as_given_update};

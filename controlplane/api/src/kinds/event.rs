@@ -4,7 +4,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::age;
-use super::json::{has, number, or, set, unset, word};
+use crate::json::{has, number, or, set, unset, word};
 use crate::kind::Kind;
 use crate::names;
 use crate::problem::{Path, Problems};

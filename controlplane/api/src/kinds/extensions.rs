@@ -4,9 +4,9 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::age::age;
-use super::json::{at, fill, flag, items, made, texts, word};
 use super::row::{CREATED_COLUMN, STATUS, cells, cluster, first_true, joined};
 use crate::custom::{status, validate};
+use crate::json::{at, fill, flag, items, made, texts, word};
 use crate::kind::Kind;
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, Rules, count_generation, drop_status};

@@ -1,7 +1,7 @@
 //! Kinds that are only kept, with the constraints of their facts and the plain table. Each gets a file of its own with its controller.
 
-use super::json::{fill_number, made};
 use super::row::{STATUS, cluster, namespaced};
+use crate::json::{fill_number, made};
 use crate::kind::Kind;
 use crate::rules::{NameRule, Rules};
 

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::age;
-use super::json::{has, number, word};
 use crate::departure;
+use crate::json::{has, number, word};
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules, as_given, as_given_update};
 

@@ -15,7 +15,6 @@ pub mod endpoint_slice;
 pub mod endpoints;
 pub mod event;
 mod extensions;
-pub(crate) mod json;
 mod kept;
 pub mod lease;
 pub mod namespace;

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::age;
-use super::json::{inner, made, set, word};
+use crate::json::{inner, made, set, word};
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, RequestFacts, Rules, copy_field, keep_all_but_status, keep_status};
 
@@ -31,7 +31,7 @@ fn default(namespace: &mut Value) {
         set(made(made(namespace, "metadata"), "labels"), "kubernetes.io/metadata.name", name);
     }
     if let Some(status) = inner(namespace, "status") {
-        super::json::fill(status, "phase", "Active");
+        crate::json::fill(status, "phase", "Active");
     }
 }
 
@@ -60,7 +60,7 @@ pub fn take_finalizers(new: &mut Value, old: &Value) {
 
 fn validate(namespace: &Value, problems: &mut Problems) {
     let path = Path::new("spec").child("finalizers");
-    for (index, finalizer) in super::json::items(&namespace["spec"], "finalizers").enumerate() {
+    for (index, finalizer) in crate::json::items(&namespace["spec"], "finalizers").enumerate() {
         let (text, at) = (finalizer.as_str().unwrap_or_default(), path.index(index));
         problems.all_invalid(&at, text, crate::names::qualified_name(text));
         if !text.contains('/') && text != "kubernetes" {
@@ -71,7 +71,7 @@ fn validate(namespace: &Value, problems: &mut Problems) {
 
 fn validate_status(new: &Value, _: &Value, problems: &mut Problems) {
     let (phase, path) = (word(&new["status"], "phase"), Path::new("status").child("Phase"));
-    if super::json::has(&new["metadata"], "deletionTimestamp") {
+    if crate::json::has(&new["metadata"], "deletionTimestamp") {
         if phase != "Terminating" {
             problems.invalid(&path, phase, "may only be 'Terminating' if `deletionTimestamp` is not empty");
         }

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::age::age;
-use super::json::{at, count, fill, has, items, made, number, or, selector_text, texts, word};
 use super::row::{SELECTOR, STATUS, as_default, cells, cluster, joined, namespaced};
+use crate::json::{at, count, fill, has, items, made, number, or, selector_text, texts, word};
 use crate::kind::Kind;
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, Rules};
@@ -64,7 +64,7 @@ const POLICY: Rules = Rules {
     parts: Some(&[SELECTOR, ("networking.v1.NetworkPolicyPeer", peer), ("networking.v1.NetworkPolicyPort", port)]),
     columns: &[NAME_COLUMN, Column::text("Pod-Selector"), AGE_COLUMN],
     cells: |policy, now| cells![policy, selector_text(&policy["spec"]["podSelector"]), age(policy, now)],
-    ..Rules::INERT.counted()
+    ..Rules::DESCRIBED.counted()
 };
 
 const ADDRESS: Rules = Rules {

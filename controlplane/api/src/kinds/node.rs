@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::json::{count, flag, inner, items, members, or, set, word};
 use super::{age, node_validate};
+use crate::json::{count, flag, inner, items, members, or, set, word};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, RequestFacts, Rules, as_given, keep_status};
 
 /// Node's decisions.
@@ -55,7 +55,7 @@ fn pod_ranges(node: &mut Value) {
         _ => {}
     }
     if spec.get("podCIDRs").is_some_and(Value::is_null) {
-        super::json::unset(spec, "podCIDRs");
+        crate::json::unset(spec, "podCIDRs");
     }
 }
 
@@ -63,9 +63,9 @@ fn prepare_update(new: &mut Value, old: &Value, facts: &RequestFacts) {
     keep_status(new, old, facts);
     // the field is from the days of dynamic configuration and no longer kept
     if let Some(spec) = inner(new, "spec")
-        && !super::json::has(&old["spec"], "configSource")
+        && !crate::json::has(&old["spec"], "configSource")
     {
-        super::json::unset(spec, "configSource");
+        crate::json::unset(spec, "configSource");
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::container_validate::resource_amount;
-use super::json::{count, items, members, word};
+use crate::json::{count, items, members, word};
 use crate::names;
 use crate::problem::{Path, Problems};
 

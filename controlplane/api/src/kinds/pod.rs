@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::json::{by_name, fill, flag, has, inner, items, items_mut, made, number, or, set, unset, word};
 use super::{age, pod_spec, pod_validate};
+use crate::json::{by_name, fill, flag, has, inner, items, items_mut, made, number, or, set, unset, word};
 use crate::quantity::Quantity;
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, RequestFacts, Rules, bump_generation, keep_all_but_status, keep_status};
 
@@ -74,7 +74,7 @@ fn default(pod: &mut Value) {
             if host_network {
                 for port in items_mut(container, "ports") {
                     let same = number(port, "containerPort");
-                    super::json::fill_number(port, "hostPort", same);
+                    crate::json::fill_number(port, "hostPort", same);
                 }
             }
         }
@@ -150,7 +150,7 @@ pub fn qos_class(spec: &Value) -> &'static str {
             "Burstable"
         }
     };
-    if has(spec, "resources") && (super::json::count(&spec["resources"], "limits") + super::json::count(&spec["resources"], "requests") > 0)
+    if has(spec, "resources") && (crate::json::count(&spec["resources"], "limits") + crate::json::count(&spec["resources"], "requests") > 0)
     {
         return judge(&[&spec["resources"]]);
     }
@@ -162,7 +162,7 @@ pub fn qos_class(spec: &Value) -> &'static str {
 fn prepare_create(pod: &mut Value, facts: &RequestFacts) {
     crate::rules::first_generation(pod, facts);
     let mut status = json!({"phase": "Pending", "qosClass": qos_class(&pod["spec"])});
-    if super::json::count(&pod["spec"], "schedulingGates") > 0 {
+    if crate::json::count(&pod["spec"], "schedulingGates") > 0 {
         status["conditions"] = json!([{
             "type": "PodScheduled", "status": "False", "reason": "SchedulingGated", "lastProbeTime": null,
             "lastTransitionTime": crate::decode::time_text(facts.now),

@@ -3,8 +3,8 @@
 use serde_json::Value;
 
 use super::age::age;
-use super::json::{at, fill, flag, has, items_mut, made, number, word};
 use super::row::{CREATED_COLUMN, SELECTOR, STATUS, cells, cluster, namespaced, shown};
+use crate::json::{at, fill, flag, has, items_mut, made, number, word};
 use crate::kind::Kind;
 use crate::problem::{Path, Problems};
 use crate::quota::amounts;
@@ -81,7 +81,7 @@ const BUDGET: Rules = Rules {
         let [least, most] = ["minAvailable", "maxUnavailable"].map(|field| shown(&budget["spec"][field], "N/A"));
         cells![budget, least, most, number(&budget["status"], "disruptionsAllowed"), age(budget, now)]
     },
-    ..Rules::INERT.counted()
+    ..Rules::DESCRIBED.counted()
 };
 
 fn limit(limit: &Value, path: &Path, problems: &mut Problems) {

@@ -3,7 +3,7 @@
 
 use serde_json::{Value, json};
 
-use super::json::{fill, fill_number, inner, items_mut, word};
+use crate::json::{fill, fill_number, inner, items_mut, word};
 use crate::quantity::Quantity;
 
 const FILE_MODE: i64 = 0o644;
@@ -55,7 +55,7 @@ fn default_volume(volume: &mut Value) {
         }
     }
     if let Some(host) = inner(volume, "hostPath")
-        && !super::json::has(host, "type")
+        && !crate::json::has(host, "type")
     {
         host["type"] = Value::from("");
     }
@@ -127,7 +127,7 @@ fn default_container(container: &mut Value) {
             fill_number(probe, "failureThreshold", 3);
             default_http(probe);
             if let Some(grpc) = inner(probe, "grpc")
-                && !super::json::has(grpc, "service")
+                && !crate::json::has(grpc, "service")
             {
                 grpc["service"] = Value::from("");
             }

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::container_validate::{self as container, Surroundings, is_false, one_of};
-use super::json::{by_name, count, flag, has, items, items_mut, members, number, word};
 use super::scheduling_validate as scheduling;
 use super::volume_validate as volume;
+use crate::json::{by_name, count, flag, has, items, items_mut, members, number, word};
 use crate::names;
 use crate::problem::{Path, Problems};
 

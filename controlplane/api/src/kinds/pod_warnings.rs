@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::json::{has, items, members, word};
+use crate::json::{has, items, members, word};
 use crate::problem::Path;
 use crate::quantity::Quantity;
 

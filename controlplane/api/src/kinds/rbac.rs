@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 
 use super::age;
-use super::json::{count, fill, has, items, items_mut, word};
+use crate::json::{count, fill, has, items, items_mut, word};
 use crate::object::Object;
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, Rules, as_given, as_given_update};

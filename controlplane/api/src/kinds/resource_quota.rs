@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use serde_json::Value;
 
 use super::age;
-use super::json::{has, items, members, word};
+use crate::json::{has, items, members, word};
 use crate::names;
 use crate::problem::{Path, Problems};
 use crate::quantity::Quantity;

@@ -2,8 +2,8 @@
 
 use serde_json::Value;
 
-use super::json::{at, items, or, word};
 use crate::constraints::Checker;
+use crate::json::{at, items, or, word};
 use crate::kind::{Kind, Scope, Subresource};
 use crate::rules::{Column, Rules};
 
@@ -33,7 +33,7 @@ pub(super) fn cluster(api_version: &'static str, kind: &'static str, rules: Rule
 /// The cells of an object: its name, then these.
 macro_rules! cells {
     ($object:expr, $($cell:expr),* $(,)?) => {
-        vec![serde_json::Value::from($crate::kinds::json::at($object, "/metadata/name")), $(serde_json::Value::from($cell)),*]
+        vec![serde_json::Value::from($crate::json::at($object, "/metadata/name")), $(serde_json::Value::from($cell)),*]
     };
 }
 pub(super) use cells;

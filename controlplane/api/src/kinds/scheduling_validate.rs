@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde_json::Value;
 
-use super::json::{count, has, items, members, number, word};
+use crate::json::{count, has, items, members, number, word};
 use crate::names;
 use crate::problem::{Path, Problems};
 

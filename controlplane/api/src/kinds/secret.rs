@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::age;
 use super::config_map::{SIZE_MAX, decoded_len, immutable};
-use super::json::{count, fill, has, made, members, set, unset, word};
+use crate::json::{count, fill, has, made, members, set, unset, word};
 use crate::names;
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules, as_given, as_given_update};

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::json::{count, fill, has, inner, items, items_mut, label_text, made, number, or, set, unset, word};
 use super::{age, service_validate};
+use crate::json::{count, fill, has, inner, items, items_mut, label_text, made, number, or, set, unset, word};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, RequestFacts, Rules, keep_status};
 
 /// Service's decisions.

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 
 use serde_json::{Value, json};
 
-use super::json::{count, has, items, number, word};
 use super::{container_validate, scheduling_validate, service};
+use crate::json::{count, has, items, number, word};
 use crate::names;
 use crate::problem::{Path, Problems};
 

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use super::age::age;
-use super::json::{at, container_cells, fill, flag, has, items, items_mut, label_text, made, number, selector_text, set, word};
 use super::row::{CONTAINERS_COLUMN, IMAGES_COLUMN, SELECTOR, SELECTOR_COLUMN, STATUS, cells, namespaced};
 use super::{pod_warnings, storage, workload};
+use crate::json::{at, container_cells, fill, flag, has, items, items_mut, label_text, made, number, selector_text, set, word};
 use crate::kind::{Kind, Subresource};
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, Rules};
@@ -51,7 +51,7 @@ const STATEFUL_SET: Rules = Rules {
             images
         ]
     },
-    ..Rules::INERT.counted()
+    ..Rules::DESCRIBED.counted()
 };
 
 const DAEMON_SET: Rules = Rules {
@@ -89,11 +89,10 @@ const DAEMON_SET: Rules = Rules {
         cells.splice(1..1, counts.map(|field| number(&object["status"], field).into()));
         cells
     },
-    ..Rules::INERT.counted()
+    ..Rules::DESCRIBED.counted()
 };
 
 const REVISION: Rules = Rules {
-    is_inert: false,
     columns: &[NAME_COLUMN, Column::text("Controller"), Column::text("Revision"), AGE_COLUMN],
     cells: |object, now| {
         let owner = items(&object["metadata"], "ownerReferences").find(|owner| flag(owner, "controller")).map(|owner| {
@@ -102,7 +101,7 @@ const REVISION: Rules = Rules {
         });
         cells![object, owner.as_deref().unwrap_or("<none>"), number(object, "revision"), age(object, now)]
     },
-    ..Rules::INERT
+    ..Rules::DESCRIBED
 };
 
 fn default_strategy(spec: &mut Value) {

@@ -3,9 +3,9 @@
 use serde_json::{Value, json};
 
 use super::age::age;
-use super::json::{at, count, flag, has, items, or, set, texts, unset, word};
 use super::row::{CREATED_COLUMN, SELECTOR, STATUS, as_default, cells, cluster, joined, namespaced};
 use crate::constraints::Checker;
+use crate::json::{at, count, flag, has, items, or, set, texts, unset, word};
 use crate::kind::Kind;
 use crate::problem::{Path, Problems};
 use crate::quantity::Quantity;
@@ -15,7 +15,7 @@ const VERSION: &str = "storage.k8s.io/v1";
 pub(crate) const DEFAULT_CLASS: &str = "storageclass.kubernetes.io/is-default-class";
 pub(super) const CLAIM_SPEC: (&str, Checker) = ("core.v1.PersistentVolumeClaimSpec", claim_spec);
 const MODE_COLUMN: Column = Column::wide("VolumeMode", "string", "");
-const OF_DRIVERS: Rules = Rules { unconditional_update: false, ..Rules::INERT };
+const OF_DRIVERS: Rules = Rules { unconditional_update: false, ..Rules::DESCRIBED };
 
 pub(super) fn rows() -> Vec<Kind> {
     vec![
@@ -72,7 +72,7 @@ const VOLUME: Rules = Rules {
             mode
         ]
     },
-    ..Rules::INERT
+    ..Rules::DESCRIBED
 };
 
 const CLAIM: Rules = Rules {
@@ -105,7 +105,7 @@ const CLAIM: Rules = Rules {
             mode
         ]
     },
-    ..Rules::INERT
+    ..Rules::DESCRIBED
 };
 
 const CLASS: Rules = Rules {
@@ -121,13 +121,13 @@ const CLASS: Rules = Rules {
         let [provisioner, policy, mode] = ["provisioner", "reclaimPolicy", "volumeBindingMode"].map(|field| word(class, field));
         as_default(cells![class, provisioner, policy, mode, flag(class, "allowVolumeExpansion"), age(class, now)], class, DEFAULT_CLASS)
     },
-    ..Rules::INERT
+    ..Rules::DESCRIBED
 };
 
 const ATTRIBUTES_CLASS: Rules = Rules {
     columns: &[NAME_COLUMN, Column::text("DriverName"), AGE_COLUMN],
     cells: |class, now| cells![class, word(class, "driverName"), age(class, now)],
-    ..Rules::INERT
+    ..Rules::DESCRIBED
 };
 
 const ATTACHMENT: Rules = Rules {

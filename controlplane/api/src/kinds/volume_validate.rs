@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
-use super::json::{has, items, number, word};
+use crate::json::{has, items, number, word};
 use crate::names;
 use crate::problem::{Path, Problems};
 use crate::quantity::Quantity;

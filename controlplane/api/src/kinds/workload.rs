@@ -3,8 +3,8 @@
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::json::{container_cells, fill, has, inner, label_text, made, number, selector_text, word};
 use super::{age, pod_spec, pod_validate, scheduling_validate};
+use crate::json::{container_cells, fill, has, inner, label_text, made, number, selector_text, word};
 use crate::problem::{Path, Problems};
 use crate::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules, count_generation, first_generation, keep_all_but_status};
 use crate::selector::LabelSelector;
@@ -213,12 +213,12 @@ pub(super) fn template(spec: &Value, path: &Path, problems: &mut Problems) {
 
 pub(super) fn template_alone(template: &Value, path: &Path, problems: &mut Problems) {
     scheduling_validate::labels(&template["metadata"], "labels", &path.child("labels"), problems);
-    for (key, _) in super::json::members(&template["metadata"], "annotations") {
+    for (key, _) in crate::json::members(&template["metadata"], "annotations") {
         problems.all_invalid(&path.child("annotations"), key.as_str(), crate::names::qualified_name(&key.to_lowercase()));
     }
     let spec = path.child("spec");
     pod_validate::spec(&template["spec"], &spec, false, problems);
-    if super::json::count(&template["spec"], "ephemeralContainers") > 0 {
+    if crate::json::count(&template["spec"], "ephemeralContainers") > 0 {
         problems.forbidden(&spec.child("ephemeralContainers"), "ephemeral containers not allowed in pod template");
     }
 }

@@ -4,8 +4,8 @@ use serde_json::{Value, json};
 
 use super::Form;
 use crate::custom::Custom;
+use crate::json::{flag, made, set, unset};
 use crate::kind::Kind;
-use crate::kinds::json::{flag, made, set, unset};
 use crate::schema;
 
 /// The names of a row's kind and of its list: `io.k8s.api.core.v1.Pod`, `org.example.v1.Widget`.

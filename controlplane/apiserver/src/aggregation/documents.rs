@@ -26,7 +26,13 @@ pub(crate) fn versions(server: &ApiServer) -> Vec<(Name, bool)> {
 pub(crate) async fn fetch(server: &ApiServer) -> BTreeMap<Name, Vec<Value>> {
     let asked: Vec<_> =
         versions(server).into_iter().filter(|(_, is_available)| *is_available).map(|(name, _)| fetch_one(server, name)).collect();
-    join_all(asked).await.into_iter().flatten().collect()
+    let own = (metrics(), aggregated(&metrics(), &crate::resource_metrics::resources()));
+    [own].into_iter().chain(join_all(asked).await.into_iter().flatten()).collect()
+}
+
+/// The one version without rows that masters answer for themselves.
+pub(crate) fn metrics() -> Name {
+    (crate::resource_metrics::GROUP.to_owned(), crate::resource_metrics::VERSION.to_owned())
 }
 
 async fn fetch_one(server: &ApiServer, name: Name) -> Option<(Name, Vec<Value>)> {

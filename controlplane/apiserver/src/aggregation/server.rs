@@ -19,8 +19,8 @@ use crate::proxy::{agent, tunnel};
 use crate::webhook::{Failure, trust};
 
 pub(super) const API_SERVICES: GroupResource = GroupResource::new("apiregistration.k8s.io", "apiservices");
-const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(2);
-const DISCOVERY_BYTES_MAX: usize = 1 << 20;
+const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(2);
+const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 
 /// Its name is `VERSION.GROUP`.
 pub(super) fn version_and_group(service: &Object) -> (&str, &str) {
@@ -81,17 +81,22 @@ pub(crate) async fn pass_on(admitted: &Admitted<'_>, service: &Object) -> Result
 
 /// Its APIResourceList.
 pub(super) async fn resources(server: &ApiServer, service: &Object) -> Result<Value, Failure> {
-    let ((version, group), user) = (version_and_group(service), User::master("system:kube-aggregator"));
+    let (version, group) = version_and_group(service);
+    Ok(trierarch_api::decode::named("meta.v1.APIResourceList", &get(server, service, &format!("/apis/{group}/{version}")).await?)?)
+}
+
+/// A document that the master wants for itself.
+pub(crate) async fn get(server: &ApiServer, service: &Object, target: &str) -> Result<Bytes, Failure> {
+    let user = User::master("system:kube-aggregator");
     let fetch = async {
-        let request = hyper::Request::get(format!("/apis/{group}/{version}")).header("accept", "application/json");
+        let request = hyper::Request::get(target).header("accept", "application/json");
         let (head, body) = send(server, service, &user, request, Bytes::new()).await?.into_parts();
         if !head.status.is_success() {
             return Err(format!("bad status: {}", head.status).into());
         }
-        let body = Limited::new(body, DISCOVERY_BYTES_MAX).collect().await?.to_bytes();
-        Ok(trierarch_api::decode::named("meta.v1.APIResourceList", &body)?)
+        Ok(Limited::new(body, DOCUMENT_BYTES_MAX).collect().await?.to_bytes())
     };
-    tokio::time::timeout(DISCOVERY_TIMEOUT, fetch).await?
+    tokio::time::timeout(DOCUMENT_TIMEOUT, fetch).await?
 }
 
 async fn send(

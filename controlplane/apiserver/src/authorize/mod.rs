@@ -2,6 +2,7 @@
 
 pub mod bootstrap_policy;
 pub mod node;
+mod node_storage;
 pub mod policy;
 pub mod rbac;
 pub mod references;

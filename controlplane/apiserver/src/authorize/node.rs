@@ -3,10 +3,11 @@
 
 use std::sync::Arc;
 
-use trierarch_api::{GroupResource, IndexTerm, Object, Snapshot};
+use trierarch_api::json::items;
+use trierarch_api::{GroupResource, IndexTerm, Object, Snapshot, ingress};
 
 use crate::authorize::references::references;
-use crate::authorize::{Decision, policy};
+use crate::authorize::{Decision, node_storage, policy};
 use crate::identity::User;
 use crate::pipeline::pod_admission::is_mirror;
 use crate::request::RequestInfo;
@@ -45,10 +46,16 @@ fn of_node(snapshot: &dyn Snapshot, node: &str, info: &RequestInfo) -> Result<()
     match (info.group.as_str(), info.resource.as_str(), info.subresource.as_str()) {
         ("", "secrets" | "configmaps", "") if !reads => refuse("can only read resources of this type"),
         ("", "secrets" | "configmaps", "") if info.namespace.is_empty() => refuse("can only read namespaced object of this type"),
-        ("", "secrets" | "configmaps", "") => related(&info.resource),
+        ("", "secrets", "") => related("secrets")
+            .or_else(|why| (is_for_ingress(snapshot, info) || node_storage::concerns(snapshot, node, info)).then_some(()).ok_or(why)),
+        ("", "persistentvolumes" | "persistentvolumeclaims", _) | ("storage.k8s.io", "csinodes" | "volumeattachments", _)
+            if node_storage::concerns(snapshot, node, info) =>
+        {
+            Ok(())
+        }
+        ("", "configmaps", "") => related(&info.resource),
         ("", "secrets" | "configmaps", _) => refuse("cannot read subresource"),
         ("", "persistentvolumeclaims", "") | ("resource.k8s.io", "resourceclaims", "") if verb == "get" => related(&info.resource),
-        // the change that adds one of these kinds says here, and in `pipeline::node_restriction`, which of its objects are a node's
         ("", "persistentvolumes" | "persistentvolumeclaims", _)
         | ("resource.k8s.io", _, _)
         | ("storage.k8s.io", "csinodes" | "volumeattachments", _) => refuse("can only get individual resources of this type"),
@@ -78,6 +85,13 @@ fn of_node(snapshot: &dyn Snapshot, node: &str, info: &RequestInfo) -> Result<()
         _ if policy::node_rules().iter().any(|rule| rule.covers(info)) => Ok(()),
         _ => refuse(""),
     }
+}
+
+/// Whether a Secret holds the certificate of an Ingress that every node serves.
+fn is_for_ingress(snapshot: &dyn Snapshot, info: &RequestInfo) -> bool {
+    let names =
+        |object: &serde_json::Value| ingress::is_ours(object) && items(&object["spec"], "tls").any(|tls| tls["secretName"] == info.name);
+    !info.name.is_empty() && snapshot.list(&ingress::INGRESSES, Some(&info.namespace)).iter().any(|object| names(&object.value()))
 }
 
 /// Whether a request is for the node's own lease.
@@ -233,7 +247,9 @@ mod tests {
                 ("POST", "/api/v1/namespaces/shop/serviceaccounts"),
                 ("GET", "/api/v1/namespaces/shop/serviceaccounts"),
                 ("GET", "/api/v1/persistentvolumes"),
-                ("POST", "/apis/storage.k8s.io/v1/csinodes"),
+                ("PATCH", "/apis/storage.k8s.io/v1/csinodes/other"),
+                ("GET", "/api/v1/persistentvolumes/other"),
+                ("PATCH", "/api/v1/persistentvolumes/other/status"),
                 ("DELETE", "/apis/resource.k8s.io/v1/resourceslices"),
             ],
             false,

@@ -4,8 +4,9 @@ use base64::Engine as _;
 use bytes::Bytes;
 use serde_json::{Value, json};
 use trierarch_api::admission::{classes, limit_range, pod_security};
+use trierarch_api::json::{push, texts};
 use trierarch_api::status::Cause;
-use trierarch_api::{ApiError, GroupResource, Kind, Object, ObjectKey, SigningRequest, Snapshot, Subresource};
+use trierarch_api::{ApiError, GroupResource, Kind, Object, ObjectKey, SigningRequest, Snapshot, Subresource, volumes};
 
 use crate::apiserver::ApiServer;
 use crate::identity::MASTERS;
@@ -74,8 +75,19 @@ pub async fn mutate_create(
         label(object, "kubernetes.io/metadata.name", &name);
     } else if is(kind, "certificates.k8s.io", "certificatesigningrequests") {
         csr_user(ctx, object);
+    } else if kind.is(&volumes::CLAIMS) {
+        protect(object, volumes::CLAIM_PROTECTION);
+    } else if kind.is(&volumes::VOLUMES) {
+        protect(object, volumes::VOLUME_PROTECTION);
     }
     classes::apply(snapshot, kind, object)
+}
+
+/// `StorageObjectInUseProtection`
+fn protect(object: &mut Value, finalizer: &str) {
+    if texts(&object["metadata"], "finalizers").all(|own| own != finalizer) {
+        push(&mut object["metadata"], "finalizers", finalizer);
+    }
 }
 
 /// `TaintNodesByCondition`: a new node takes no pods before it is ready.
@@ -148,7 +160,7 @@ pub fn mutate_update(
 pub fn validate_create(server: &ApiServer, snapshot: &StoreSnapshot, ctx: &Ctx, kind: &Kind, object: &Value) -> Result<(), ApiError> {
     node_restriction::create(snapshot, ctx, kind, object)?;
     limit_range::check(snapshot, kind, object)?;
-    pod_security::review(snapshot, kind, object, None)?.into_iter().for_each(|warning| ctx.warn(warning));
+    check_pod_security(snapshot, ctx, kind, object, None)?;
     if kind.group == "rbac.authorization.k8s.io" {
         role_escalation::check(server, snapshot, ctx, kind, object)?;
     }
@@ -156,6 +168,15 @@ pub fn validate_create(server: &ApiServer, snapshot: &StoreSnapshot, ctx: &Ctx, 
         subject_allowed(object)?;
     }
     Ok(())
+}
+
+fn check_pod_security(snapshot: &StoreSnapshot, ctx: &Ctx, kind: &Kind, new: &Value, old: Option<&Value>) -> Result<(), ApiError> {
+    if old.is_none_or(|old| old["spec"] != new["spec"])
+        && let Some(why) = pod_security::audit(snapshot, kind, new)
+    {
+        ctx.audit(metadata::text(new, "namespace"), metadata::text(new, "name"), "pod-security.kubernetes.io/audit-violations", &why);
+    }
+    pod_security::review(snapshot, kind, new, old).map(|warnings| warnings.into_iter().for_each(|warning| ctx.warn(warning)))
 }
 
 /// `CertificateSubjectRestriction`: nobody asks for a certificate that may everything. What cannot be read is never signed.
@@ -191,9 +212,10 @@ pub fn validate_update(
     node_restriction::update(ctx, kind, sub, new, old)?;
     if sub == Some(Subresource::Resize) || new["spec"]["resources"] != old["spec"]["resources"] {
         limit_range::check(snapshot, kind, new)?;
+        classes::check_growth(snapshot, kind, new, old)?;
     }
     if sub != Some(Subresource::Status) && ctx.subresource != "scale" {
-        pod_security::review(snapshot, kind, new, Some(old))?.into_iter().for_each(|warning| ctx.warn(warning));
+        check_pod_security(snapshot, ctx, kind, new, Some(old))?;
     }
     if is(kind, "", "pods") {
         pod_admission::mirror_update(kind, new, old)?;

@@ -94,6 +94,10 @@ impl<'a> Attempt<'a> {
             metadata::of(&mut new).insert("name".to_owned(), old.name.as_str().into());
             metadata::update(&mut new, &old_value);
         }
+        if sub.is_none() && kind.group.is_empty() && kind.plural == "pods" && new["spec"]["tolerations"] != old_value["spec"]["tolerations"]
+        {
+            super::pod_admission::tolerations(&mut new, server.settings.toleration_seconds);
+        }
         subresource::prepare(kind, sub, &mut new, &old_value, &ctx.facts())?;
         admit::mutate_update(snapshot, ctx, kind, sub, &mut new, &old_value)?;
         let mut companions = match sub {

@@ -127,6 +127,13 @@ impl Ctx {
         self.warnings.lock().add(&text.into());
     }
 
+    /// Writes an audit annotation to the master's log.
+    pub(crate) fn audit(&self, namespace: &str, name: &str, key: &str, value: &str) {
+        const BYTES_MAX: usize = 10 << 10;
+        let [key, value] = [key, value].map(|text| &text[..text.floor_char_boundary(BYTES_MAX)]);
+        tracing::info!(user = ?self.user.name, verb = self.verb, ?namespace, ?name, ?key, ?value, "Audited a request");
+    }
+
     /// What was told.
     pub fn warnings(&self) -> Vec<String> {
         self.warnings.lock().told()

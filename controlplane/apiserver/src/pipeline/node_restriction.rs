@@ -30,6 +30,9 @@ pub fn create(snapshot: &StoreSnapshot, ctx: &Ctx, kind: &Kind, object: &Value) 
     let name = metadata::text(object, "name");
     let why = match row(kind) {
         ("", "nodes") => new_node(node, object),
+        ("storage.k8s.io", "csinodes") if name != node => {
+            Err("can only access CSINode with the same name as the requesting node".to_owned())
+        }
         ("", "pods") => mirror_pod(node, &uid_of(snapshot, node), object),
         ("coordination.k8s.io", "leases") => lease(node, metadata::text(object, "namespace"), name),
         ("certificates.k8s.io", "certificatesigningrequests") => signing_request(node, object),
@@ -98,6 +101,19 @@ fn mirror_pod(node: &str, uid: &str, pod: &Value) -> Result<(), String> {
     }
 }
 
+fn only_status(node: &str, fields: &[&str], new: &Value, old: &Value) -> Result<(), String> {
+    let [after, before] = [new, old].map(|object| {
+        let status: Vec<_> =
+            trierarch_api::json::members(object, "status").filter(|(field, _)| !fields.contains(&field.as_str())).collect();
+        (status, ["labels", "annotations", "finalizers", "ownerReferences"].map(|field| &object["metadata"][field]))
+    });
+    if after == before {
+        Ok(())
+    } else {
+        Err(format!("node {node:?} is not allowed to update fields other than status.{}", fields.join(", status.")))
+    }
+}
+
 fn lease(node: &str, namespace: &str, name: &str) -> Result<(), String> {
     if namespace != "kube-node-lease" {
         return Err("can only access leases in the \"kube-node-lease\" system namespace".to_owned());
@@ -128,6 +144,8 @@ pub fn update(ctx: &Ctx, kind: &Kind, sub: Option<Subresource>, new: &Value, old
     let name = metadata::text(old, "name");
     let why = match row(kind) {
         ("", "nodes") => changed_node(node, new, old),
+        ("", "persistentvolumeclaims") => only_status(node, &["capacity", "conditions", "allocatedResourceStatuses"], new, old),
+        ("", "persistentvolumes") => only_status(node, &["reason"], new, old),
         ("", "pods") => changed_pod(node, sub, new, old),
         ("coordination.k8s.io", "leases") => lease(node, metadata::text(old, "namespace"), name),
         _ => return Ok(()),

@@ -235,7 +235,11 @@ pub fn refusal(code: u16, text: &str) -> ApiError {
     ApiError::new(reason, if text.is_empty() { format!("the agent answered with status {code}") } else { text.to_owned() })
 }
 
-async fn get(server: &Arc<ApiServer>, endpoint: &Endpoint, path: &str) -> Result<hyper::Response<hyper::body::Incoming>, ApiError> {
+pub(crate) async fn get(
+    server: &Arc<ApiServer>,
+    endpoint: &Endpoint,
+    path: &str,
+) -> Result<hyper::Response<hyper::body::Incoming>, ApiError> {
     let stream = connect(server, endpoint).await?;
     let request = hyper::Request::get(path)
         .header("host", format!("{}:{}", endpoint.address, endpoint.port))

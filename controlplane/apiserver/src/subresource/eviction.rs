@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use trierarch_api::{ApiError, Kind};
+use trierarch_api::{ApiError, Kind, Object, Reason, Snapshot as _, Subresource};
 
 use crate::call::{Admitted, Answer};
 use crate::delete::{DeleteOptions, delete};
-use crate::pipeline::{decode, metadata};
+use crate::identity::User;
+use crate::local::{Local, Patch};
+use crate::pipeline::{Ctx, admit, decode, metadata};
 
-/// `POST` of `pods/NAME/eviction`. Disruption budgets are not among the rows yet, so nothing objects.
+/// `POST` of `pods/NAME/eviction`.
 pub(crate) async fn request(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Result<Answer, ApiError> {
     let chosen = admitted.choose(false)?;
     let eviction = decode::any_body(admitted.call)?;
@@ -18,13 +20,48 @@ pub(crate) async fn request(admitted: &Admitted<'_>, kind: &Arc<Kind>) -> Result
         return Err(ApiError::bad_request("name in URL does not match name in Eviction object"));
     }
     let mut ctx = admitted.ctx()?;
-    let options: DeleteOptions = if eviction["deleteOptions"].is_null() {
+    let mut options: DeleteOptions = if eviction["deleteOptions"].is_null() {
         DeleteOptions::default()
     } else {
         serde_json::from_value(eviction["deleteOptions"].clone()).map_err(|error| ApiError::bad_request(error.to_string()))?
     };
     ctx.dry_run |= options.dry_run.as_ref().is_some_and(|values| !values.is_empty());
+    let pod = grant(admitted, &ctx, kind, &options).await?;
+    // what was granted was for this pod, not for a later one of its name
+    options.preconditions.get_or_insert_default().uid.get_or_insert(pod.uid.0.clone());
     delete(admitted.server, &ctx, kind, &admitted.info.namespace, &admitted.info.name, &options).await?;
     let done = json!({ "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201 });
     Ok(Answer::document(201, &done, chosen))
+}
+
+/// Charges the pod's budget, and tells the pod why it ends.
+async fn grant(admitted: &Admitted<'_>, ctx: &Ctx, kind: &Kind, options: &DeleteOptions) -> Result<Arc<Object>, ApiError> {
+    let (Admitted { server, info, .. }, pods) = (admitted, kind.group_resource());
+    let (own, stated) =
+        (Local::new(Arc::clone(server), User::system("system:apiserver")), options.preconditions.clone().unwrap_or_default());
+    loop {
+        let snapshot = server.fresh_snapshot(admitted.deadline).await?;
+        let pod = snapshot.get(&pods, &info.namespace, &info.name).ok_or_else(|| ApiError::not_found(&pods, &info.name))?;
+        admit::validate_delete(ctx, kind, &pod)?;
+        let charge = super::budget::charge(&snapshot, &pod, ctx.now)?;
+        if ctx.dry_run || pod.deletion_timestamp.is_some() || stated.uid.as_ref().is_some_and(|uid| *uid != pod.uid.0) {
+            return Ok(pod);
+        }
+        if let Some((budget, patch)) = charge {
+            match own.patch(&budget.key(), Patch::Merge, patch, Some(Subresource::Status)).await {
+                Err(error) if error.reason == Reason::Conflict && !admitted.deadline.left().is_zero() => continue,
+                charged => drop(charged?),
+            }
+        }
+        // the condition would change the version that the client insists on
+        if stated.resource_version.is_some() {
+            return Ok(pod);
+        }
+        let condition = json!({
+            "type": "DisruptionTarget", "status": "True", "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
+            "lastTransitionTime": crate::clock::now_seconds(),
+        });
+        let patch = json!({"metadata": {"uid": pod.uid.0}, "status": {"conditions": [condition]}});
+        return own.patch(&pod.key(), Patch::Strategic, patch, Some(Subresource::Status)).await;
+    }
 }

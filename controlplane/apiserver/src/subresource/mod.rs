@@ -1,6 +1,7 @@
 //! What hangs below an object's path. Those that are views of the object (status and its like) share the update's way.
 
 pub mod binding;
+mod budget;
 pub mod eviction;
 pub(crate) mod review;
 pub mod scale;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::{Value, json};
 use trierarch_api::snapshot::Change;
-use trierarch_api::{IndexTerm, ObjectKey, Snapshot};
+use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot};
 
 use crate::action::{Action, Plan};
 use crate::pod_facts;
@@ -36,6 +36,17 @@ fn node_key(name: &str) -> ObjectKey {
 
 fn is_out_of_service(node: &Value) -> bool {
     node["spec"]["taints"].as_array().is_some_and(|taints| taints.iter().any(|taint| taint["key"] == OUT_OF_SERVICE))
+}
+
+/// Deletes a pod that no agent will speak of again. Who holds a finalizer on it is told that it has ended.
+fn give_up(pod: &Object, now: jiff::Timestamp) -> Vec<Action> {
+    let (value, is_held) = (pod.value(), !pod.finalizers.is_empty());
+    let mut status = json!({"phase": "Failed"});
+    if !pod_facts::node(&value).is_empty() {
+        crate::conditions::set(&mut status, "DisruptionTarget", true, ("DeletionByPodGC", "PodGC: node no longer exists"), now);
+    }
+    let fail = (is_held && !pod_facts::is_finished(&value)).then(|| Action::merge_status(pod, status));
+    fail.into_iter().chain((!is_held || value["metadata"]["deletionGracePeriodSeconds"] != 0).then(|| Action::delete_now(pod))).collect()
 }
 
 impl Controller for PodGc {
@@ -87,9 +98,8 @@ impl Controller for PodGc {
             if let Some(pod) = context.view.get(&PODS, &key.namespace, &key.name)
                 && pod.deletion_timestamp.is_some()
                 && pod_facts::node(&pod.value()).is_empty()
-                && pod.finalizers.is_empty()
             {
-                plan.actions.push(Action::delete_now(&pod));
+                plan.actions = give_up(&pod, context.now);
             }
         } else {
             self.decide_node(key, context, &mut plan);
@@ -107,7 +117,7 @@ impl PodGc {
                 missing.remove(&key.name);
                 if is_out_of_service(&node.value()) && !pod_facts::is_true(&node.value(), "Ready") {
                     let terminating = pods().into_iter().filter(|pod| pod.deletion_timestamp.is_some());
-                    plan.actions = terminating.map(|pod| Action::delete_now(&pod)).collect();
+                    plan.actions = terminating.flat_map(|pod| give_up(&pod, context.now)).collect();
                 }
             }
             None => {
@@ -122,7 +132,7 @@ impl PodGc {
                     plan.look_again_in(QUARANTINE - age);
                     return;
                 }
-                plan.actions = pods.iter().map(|pod| Action::delete_now(pod)).collect();
+                plan.actions = pods.iter().flat_map(|pod| give_up(pod, context.now)).collect();
             }
         }
     }

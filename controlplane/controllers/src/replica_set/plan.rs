@@ -9,15 +9,12 @@ use trierarch_api::Object;
 
 use super::rank;
 use super::snapshot::Replicated;
-use crate::action::{Action, Plan, Report, Reports, StatusWrite, controller_reference};
-use crate::cluster::DeleteOptions;
+use crate::action::{Action, Plan, StatusWrite, controller_reference};
+use crate::children::{self, BURST};
 use crate::events::seconds;
 use crate::perform::{Failure, Step};
 use crate::pod_facts::{self, Availability, availability, number};
 use crate::resources::PODS;
-
-/// Writes of one plan; more follow in the next.
-const BURST: usize = 500;
 
 /// What to do about one owner of replicas.
 pub fn plan(replicated: &Replicated, now: Timestamp, failure: Option<&Failure>) -> Plan {
@@ -57,7 +54,7 @@ pub fn plan(replicated: &Replicated, now: Timestamp, failure: Option<&Failure>) 
         } else if active.len() > wanted {
             let surplus = (active.len() - wanted).min(BURST);
             let ordered = rank::in_deletion_order(&active, &replicated.related_on_node, now);
-            plan.actions.extend(ordered.into_iter().take(surplus).map(|pod| delete(&pod, owner)));
+            plan.actions.extend(ordered.into_iter().take(surplus).map(|pod| children::delete(owner, &pod)));
         }
     }
 
@@ -73,35 +70,7 @@ fn create(replicated: &Replicated, spec: &Value, index: usize) -> Action {
     let owner = &replicated.owner;
     let prefix = format!("{}-", owner.name);
     let name = crate::names::derived(&prefix, &[&owner.uid.0, &replicated.revision.to_string(), &index.to_string()]);
-    let template = &spec["template"];
-    let mut metadata = json!({
-        "name": name, "generateName": prefix, "namespace": owner.namespace, "ownerReferences": [controller_reference(owner)],
-    });
-    for field in ["labels", "annotations", "finalizers"] {
-        if let Some(value) = template["metadata"].get(field) {
-            metadata[field] = value.clone();
-        }
-    }
-    Action::Create {
-        resource: PODS,
-        namespace: owner.namespace.clone(),
-        reports: Reports {
-            success: Some(Report::normal(owner, "SuccessfulCreate", format!("Created pod: {name}"))),
-            failure: Some(Report::warning(owner, "FailedCreate", "Error creating: ".to_owned())),
-        },
-        object: json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": template["spec"]}),
-    }
-}
-
-fn delete(pod: &Object, owner: &Object) -> Action {
-    Action::Delete {
-        key: pod.key(),
-        options: DeleteOptions { uid: Some(pod.uid.0.clone()), ..DeleteOptions::default() },
-        reports: Reports {
-            success: Some(Report::normal(owner, "SuccessfulDelete", format!("Deleted pod: {}", pod.name))),
-            failure: Some(Report::warning(owner, "FailedDelete", "Error deleting: ".to_owned())),
-        },
-    }
+    children::create(owner, PODS, children::pod(owner, &spec["template"], &prefix, &name))
 }
 
 /// The references of an object, with the owner managing it.

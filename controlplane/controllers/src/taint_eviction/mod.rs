@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
+use trierarch_api::placement::tolerates;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot, Subresource};
 
@@ -108,14 +109,6 @@ fn due(taints: &[Value], tolerations: &Value, now: Timestamp) -> Due {
         Ok(left) if !left.is_zero() => Due::In(left),
         _ => Due::Now,
     }
-}
-
-fn tolerates(toleration: &Value, taint: &Value) -> bool {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let (key, effect) = (text(&toleration["key"]), text(&toleration["effect"]));
-    (effect.is_empty() || taint["effect"] == effect)
-        && (key.is_empty() || taint["key"] == key)
-        && (toleration["operator"] == "Exists" || (!key.is_empty() && text(&toleration["value"]) == text(&taint["value"])))
 }
 
 fn evict(pod: &Object, now: Timestamp) -> Vec<Action> {

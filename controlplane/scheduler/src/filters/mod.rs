@@ -34,6 +34,8 @@ pub enum Refusal {
     ExistingAntiAffinity,
     Affinity,
     AntiAffinity,
+    VolumeAffinity,
+    NoVolume,
 }
 
 impl Refusal {
@@ -51,6 +53,8 @@ impl Refusal {
             Self::ExistingAntiAffinity => "node(s) didn't satisfy existing pods anti-affinity rules",
             Self::Affinity => "node(s) didn't match pod affinity rules",
             Self::AntiAffinity => "node(s) didn't match pod anti-affinity rules",
+            Self::VolumeAffinity => "node(s) didn't match PersistentVolume's node affinity",
+            Self::NoVolume => "node(s) didn't find available persistent volumes to bind",
         })
     }
 
@@ -91,6 +95,9 @@ pub fn refuse(pod: &PodInfo, row: &NodeRow, index: usize, prepared: &Prepared<'_
     }
     if !matches_required(pod, row) {
         return Some(Refusal::NodeAffinity);
+    }
+    if let Some((refusal, _)) = pod.volume_terms.iter().find(|(_, terms)| !terms.iter().any(|term| matches_term(term, row))) {
+        return Some(*refusal);
     }
     if node_ports::conflict(pod, row) {
         return Some(Refusal::Ports);

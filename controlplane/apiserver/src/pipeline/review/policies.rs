@@ -80,10 +80,15 @@ pub(super) async fn validate(review: &Review<'_>, bound: &Bound, new: &Value, ol
     let Some(row) = bound.row(review, new, old) else { return Ok(()) };
     let shown = review.show(row, new, old).await?;
     let does = |action: &str| bound.binding().stated["validationActions"].as_array().is_some_and(|all| all.iter().any(|one| one == action));
+    let audit = |key: &str, value: &str| review.ctx.audit(&review.namespace, &review.attributes.name, key, value);
     for params in bound.params(review)? {
+        match review.evaluate(&shown, &params, |input| bound.policy().audit(input)) {
+            Ok(annotations) => annotations.iter().for_each(|(key, value)| audit(&format!("{}/{key}", bound.policy.0.name), value)),
+            Err(why) => bound.fail(review, why)?,
+        }
         for denial in review.evaluate(&shown, &params, |input| bound.policy().validate(input)) {
             if does("Audit") {
-                tracing::info!(policy = ?bound.name(), user = ?review.ctx.user.name, namespace = ?review.namespace, name = ?review.attributes.name, why = ?denial.1, "Audited a request");
+                audit("validation.policy.admission.k8s.io/validation_failure", &format!("{}: {}", bound.name(), denial.1));
             }
             if does("Warn") {
                 review.ctx.warn(format!("Validation failed for {}: {}", bound.name(), denial.1));

@@ -12,6 +12,9 @@ use trierarch_api::{ApiError, decode};
 use super::request::{Review, Shown};
 use crate::webhook;
 
+/// Each is a line of the log.
+const AUDIT_ANNOTATIONS_MAX: usize = 32;
+
 /// What it was shown and its patch, if it was asked and has allowed the request.
 pub(super) async fn call<'a>(
     review: &Review<'_>,
@@ -47,6 +50,9 @@ pub(super) async fn call<'a>(
         Err(why) => return Err(ApiError::internal(format!("failed calling webhook {name:?}: {why}"))),
     };
     response["warnings"].as_array().into_iter().flatten().filter_map(Value::as_str).for_each(|text| review.ctx.warn(text));
+    for (key, value) in trierarch_api::json::members(&response, "auditAnnotations").take(AUDIT_ANNOTATIONS_MAX) {
+        review.ctx.audit(&review.namespace, &review.attributes.name, &format!("{name}/{key}"), value.as_str().unwrap_or_default());
+    }
     if response["allowed"] == true { Ok(Some((shown, patch))) } else { Err(denial(name, &response["status"])) }
 }
 

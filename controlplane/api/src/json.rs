@@ -1,4 +1,4 @@
-//! Small ways to read and fill JSON, in the terms that kinds' rules speak of.
+//! Small ways to read and fill JSON, in the terms that rules and controllers speak of.
 
 use std::collections::BTreeMap;
 
@@ -32,7 +32,7 @@ pub(crate) fn set(object: &mut Value, key: &str, value: impl Into<Value>) {
 }
 
 /// Removes `object[key]`.
-pub(crate) fn unset(object: &mut Value, key: &str) -> Option<Value> {
+pub fn unset(object: &mut Value, key: &str) -> Option<Value> {
     object.as_object_mut().and_then(|map| map.remove(key))
 }
 
@@ -54,12 +54,12 @@ pub(crate) fn made<'a>(object: &'a mut Value, key: &str) -> &'a mut Value {
 }
 
 /// The items of the list at `object[key]`.
-pub(crate) fn items<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
+pub fn items<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
     object.get(key).and_then(Value::as_array).into_iter().flatten()
 }
 
 /// The items of the list at `object[key]`, to be changed.
-pub(crate) fn items_mut<'a>(object: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
+pub fn items_mut<'a>(object: &'a mut Value, key: &str) -> impl Iterator<Item = &'a mut Value> + use<'a> {
     object.get_mut(key).and_then(Value::as_array_mut).into_iter().flatten()
 }
 
@@ -73,27 +73,27 @@ pub(crate) fn by_name<'a>(object: &'a Value, key: &str) -> BTreeMap<&'a str, &'a
 }
 
 /// The members of the object at `object[key]`.
-pub(crate) fn members<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = (&'a String, &'a Value)> + use<'a> {
+pub fn members<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = (&'a String, &'a Value)> + use<'a> {
     object.get(key).and_then(Value::as_object).into_iter().flatten()
 }
 
 /// The text at `object[key]`, empty if there is none.
-pub(crate) fn word<'a>(object: &'a Value, key: &str) -> &'a str {
+pub fn word<'a>(object: &'a Value, key: &str) -> &'a str {
     object.get(key).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The text that a JSON pointer leads to, empty if there is none.
-pub(crate) fn at<'a>(object: &'a Value, pointer: &str) -> &'a str {
+pub fn at<'a>(object: &'a Value, pointer: &str) -> &'a str {
     object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
 }
 
 /// The texts in the list at `object[key]`.
-pub(crate) fn texts<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
+pub fn texts<'a>(object: &'a Value, key: &str) -> impl Iterator<Item = &'a str> + use<'a> {
     items(object, key).filter_map(Value::as_str)
 }
 
 /// Appends to the list at `object[key]`, made if there is none.
-pub(crate) fn push(object: &mut Value, key: &str, item: impl Into<Value>) {
+pub fn push(object: &mut Value, key: &str, item: impl Into<Value>) {
     match object.get_mut(key).and_then(Value::as_array_mut) {
         Some(list) => list.push(item.into()),
         None => set(object, key, vec![item.into()]),
@@ -101,17 +101,17 @@ pub(crate) fn push(object: &mut Value, key: &str, item: impl Into<Value>) {
 }
 
 /// The integer at `object[key]`, 0 if there is none.
-pub(crate) fn number(object: &Value, key: &str) -> i64 {
+pub fn number(object: &Value, key: &str) -> i64 {
     object.get(key).and_then(Value::as_i64).unwrap_or(0)
 }
 
 /// Whether `object[key]` is true.
-pub(crate) fn flag(object: &Value, key: &str) -> bool {
+pub fn flag(object: &Value, key: &str) -> bool {
     object.get(key).and_then(Value::as_bool).unwrap_or(false)
 }
 
 /// Whether `object[key]` is there and not null.
-pub(crate) fn has(object: &Value, key: &str) -> bool {
+pub fn has(object: &Value, key: &str) -> bool {
     object.get(key).is_some_and(|value| !value.is_null())
 }
 
@@ -125,7 +125,7 @@ pub(crate) fn count(object: &Value, key: &str) -> usize {
 }
 
 /// `text`, or `none` when it is empty.
-pub(crate) fn or<'a>(text: &'a str, none: &'a str) -> &'a str {
+pub fn or<'a>(text: &'a str, none: &'a str) -> &'a str {
     if text.is_empty() { none } else { text }
 }
 

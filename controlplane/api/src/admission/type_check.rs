@@ -1,0 +1,69 @@
+//! What is wrong with a policy's expressions for the kinds that it names. It warns, and keeps no policy from counting.
+
+use std::collections::BTreeSet;
+
+use serde_json::{Value, json};
+
+use crate::cel::Expression;
+use crate::json::{items, texts, word};
+use crate::kind::{Kind, Registry};
+use crate::schema::{self, Reference, Type};
+
+/// As upstream.
+const KINDS_MAX: usize = 10;
+
+/// `status.typeChecking.expressionWarnings` for a policy's spec. Rules with wildcards name no kind.
+pub fn warnings(spec: &Value, registry: &Registry) -> Vec<Value> {
+    let typed = |kind: &Kind| Type::Struct(Reference::to(schema::of(kind)));
+    let rules: Vec<[BTreeSet<&str>; 3]> = items(&spec["matchConstraints"], "resourceRules")
+        .map(|rule| ["apiGroups", "apiVersions", "resources"].map(|list| texts(rule, list).collect()))
+        .collect();
+    let is_named = |kind: &Kind| {
+        rules.iter().any(|[groups, versions, plurals]| {
+            plurals.contains(&*kind.plural) && groups.contains(&*kind.group) && versions.contains(&*kind.version)
+        })
+    };
+    let kinds: Vec<_> =
+        registry.served().into_iter().filter(|kind| is_named(kind)).take(KINDS_MAX).map(|kind| (typed(&kind), kind)).collect();
+    let params = registry.by_kind(word(&spec["paramKind"], "apiVersion"), word(&spec["paramKind"], "kind")).map(|kind| typed(&kind));
+    let mut found = Vec::new();
+    for (index, validation) in items(spec, "validations").enumerate() {
+        for field in ["expression", "messageExpression"] {
+            let Some(expression) = validation[field].as_str().map(|source| Expression::from(source.to_owned())) else { continue };
+            let mistakes = kinds.iter().filter_map(|(object, kind)| {
+                let mut declared = vec![("object", Some(object)), ("oldObject", Some(object)), ("params", params.as_ref())];
+                declared.extend(["request", "authorizer", "namespaceObject", "variables"].map(|name| (name, None)));
+                Some(format!("{}/{}, Kind={}: {}\n", kind.group, kind.version, kind.kind, expression.check(&declared).err()?))
+            });
+            let warning = mistakes.collect::<Vec<_>>().join("\n");
+            if !warning.is_empty() {
+                found.push(json!({"fieldRef": format!("spec.validations[{index}].{field}"), "warning": warning}));
+            }
+        }
+    }
+    found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fields_and_operands_are_checked_for_each_named_kind() {
+        let registry = Registry::with_builtins();
+        let check = |plural: &str, expression: &str| {
+            let rule = json!({"apiGroups": ["apps"], "apiVersions": ["v1"], "resources": [plural]});
+            json!(warnings(&json!({"matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": expression}]}), &registry))
+                .to_string()
+        };
+        assert_eq!(check("deployments", "object.spec.replicas > 1.5 && object.metadata.name + 'a' != 'b'"), "[]");
+        assert_eq!(check("*", "object.replicas > 1"), "[]");
+        assert!(
+            check("deployments", "object.replicas > 1")
+                .contains("apps/v1, Kind=Deployment: ERROR: <input>:1:7: undefined field 'replicas'")
+        );
+        assert!(
+            check("deployments", "object.spec.replicas > '1'").contains("found no matching overload for '_>_' applied to '(int, string)'")
+        );
+    }
+}

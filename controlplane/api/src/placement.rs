@@ -1,0 +1,44 @@
+//! Which nodes an object's selectors and tolerations admit, read from its JSON. The scheduler has parsed forms of the same, for speed.
+
+use serde_json::Value;
+
+use crate::json::{items, members, texts, word};
+use crate::object::Object;
+
+/// Whether a `NodeSelector` selects the node; one that is absent selects all.
+pub fn selects(selector: &Value, node: &Object) -> bool {
+    selector.is_null()
+        || items(selector, "nodeSelectorTerms").any(|term| {
+            let labels = items(term, "matchExpressions").map(|each| holds(each, node.labels.get(word(each, "key"))));
+            labels.chain(items(term, "matchFields").map(|each| holds(each, Some(&node.name)))).reduce(|all, one| all && one) == Some(true)
+        })
+}
+
+fn holds(requirement: &Value, value: Option<&String>) -> bool {
+    let is_listed = value.is_some_and(|value| texts(requirement, "values").any(|listed| listed == value));
+    let order = || Some(value?.parse::<i64>().ok()?.cmp(&texts(requirement, "values").next()?.parse().ok()?));
+    match word(requirement, "operator") {
+        "In" => is_listed,
+        "NotIn" => !is_listed,
+        "Exists" => value.is_some(),
+        "DoesNotExist" => value.is_none(),
+        "Gt" => order().is_some_and(|order| order.is_gt()),
+        "Lt" => order().is_some_and(|order| order.is_lt()),
+        _ => false,
+    }
+}
+
+/// Whether the name, selector and required affinity in a pod's spec admit the node.
+pub fn admits(spec: &Value, node: &Object) -> bool {
+    ["", &node.name].contains(&word(spec, "nodeName"))
+        && members(spec, "nodeSelector").all(|(key, value)| node.labels.get(key).is_some_and(|own| value == own))
+        && selects(&spec["affinity"]["nodeAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"], node)
+}
+
+pub fn tolerates(toleration: &Value, taint: &Value) -> bool {
+    let covers = |field| ["", word(taint, field)].contains(&word(toleration, field));
+    covers("effect")
+        && covers("key")
+        && (toleration["operator"] == "Exists"
+            || (!word(toleration, "key").is_empty() && word(toleration, "value") == word(taint, "value")))
+}

@@ -1,0 +1,46 @@
+//! Which claims, volumes and their Secrets concern a node.
+
+use std::sync::Arc;
+
+use serde_json::Value;
+use trierarch_api::volumes::{ATTACHMENTS, CLAIMS, VOLUMES, claim_names, is_reserved_for, remover};
+use trierarch_api::{GroupResource, IndexTerm, Snapshot};
+
+use crate::pipeline::pod_admission::is_mirror;
+use crate::request::RequestInfo;
+
+/// Whether the object that a request names is the node's business, for this verb.
+pub(super) fn concerns(snapshot: &dyn Snapshot, node: &str, info: &RequestInfo) -> bool {
+    let named = |resource| snapshot.get(resource, "", &info.name).map(|object| object.value()).unwrap_or_default();
+    match (info.resource.as_str(), info.subresource.as_str(), info.verb.as_str()) {
+        ("persistentvolumeclaims", "", "get") | ("persistentvolumeclaims", "status", "patch" | "update") => {
+            claims(snapshot, node).any(|(namespace, name)| namespace == info.namespace && name == info.name)
+        }
+        ("persistentvolumes", "", "get") => volumes(snapshot, node).any(|volume| volume["metadata"]["name"] == info.name),
+        ("persistentvolumes", "status", "patch") => remover(&named(&VOLUMES)) == Some(node),
+        ("volumeattachments", "", "get") => named(&ATTACHMENTS)["spec"]["nodeName"] == node,
+        // a new object's name is not in its path
+        ("csinodes", "", verb) => verb == "create" || (info.name == node && matches!(verb, "get" | "update" | "patch" | "delete")),
+        ("secrets", "", "get") => volumes(snapshot, node).any(|volume| {
+            let references =
+                ["nodeStageSecretRef", "nodePublishSecretRef", "nodeExpandSecretRef"].map(|field| &volume["spec"]["csi"][field]);
+            references.iter().any(|secret| secret["namespace"] == info.namespace && secret["name"] == info.name)
+        }),
+        _ => false,
+    }
+}
+
+fn claims(snapshot: &dyn Snapshot, node: &str) -> impl Iterator<Item = (String, String)> {
+    let pods = snapshot.by_term(&GroupResource::new("", "pods"), None, &IndexTerm::Node(node.to_owned()));
+    pods.into_iter()
+        .filter(|pod| !is_mirror(&pod.value()))
+        .flat_map(|pod| Vec::from_iter(claim_names(&pod.value()).map(|name| (pod.namespace.clone(), name))))
+}
+
+/// A claim can name any volume: it counts only if the volume names it in return.
+fn volumes(snapshot: &dyn Snapshot, node: &str) -> impl Iterator<Item = Arc<Value>> {
+    claims(snapshot, node).filter_map(move |(namespace, name)| {
+        let claim = snapshot.get(&CLAIMS, &namespace, &name)?.value();
+        Some(snapshot.get(&VOLUMES, "", claim["spec"]["volumeName"].as_str()?)?.value()).filter(|volume| is_reserved_for(volume, &claim))
+    })
+}

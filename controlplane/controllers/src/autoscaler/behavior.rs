@@ -1,0 +1,55 @@
+//! `spec.behavior`: how long a wish must have stood, and how fast it is followed.
+
+use std::collections::VecDeque;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use trierarch_api::json::{number, word};
+
+use crate::children::amount;
+
+/// The longest window that may be asked for.
+const KEPT_SECONDS: i64 = 3600;
+
+struct Look {
+    at: Timestamp,
+    had: usize,
+    wanted: usize,
+}
+
+/// What one autoscaler has seen under this leader, oldest first.
+#[derive(Default)]
+pub(super) struct Past(VecDeque<Look>);
+
+impl Past {
+    /// How far to go now from `current` towards `wanted`.
+    pub(super) fn temper(&mut self, behavior: &Value, current: usize, wanted: usize, now: Timestamp) -> usize {
+        self.0.retain(|look| now.duration_since(look.at).as_secs() <= KEPT_SECONDS);
+        // a new leader does not know that the load has been low for long
+        if self.0.is_empty() {
+            self.0.push_back(Look { at: now, had: current, wanted: current });
+        }
+        self.0.push_back(Look { at: now, had: current, wanted });
+        let within = |seconds: i64| self.0.iter().filter(move |look| now.duration_since(look.at).as_secs() < seconds);
+        let is_up = wanted > current;
+        let rules = &behavior[if is_up { "scaleUp" } else { "scaleDown" }];
+        let distance = |to: usize| if is_up { to.saturating_sub(current) } else { current.saturating_sub(to) };
+        let window = rules["stabilizationWindowSeconds"].as_i64().unwrap_or(if is_up { 0 } else { 300 });
+        let steady = within(window).map(|look| distance(look.wanted)).fold(distance(wanted), usize::min);
+
+        let usual = [("Pods", 4), ("Percent", 100)].map(|(unit, value)| json!({"type": unit, "value": value, "periodSeconds": 15}));
+        let allowed = rules["policies"].as_array().map_or(&usual[..], Vec::as_slice).iter().map(|policy| {
+            let (start, value) =
+                (within(number(policy, "periodSeconds")).next().map_or(current, |look| look.had), amount(&policy["value"]).unwrap_or(0));
+            let step = if policy["type"] == "Pods" { value } else { (start.max(1) * value).div_ceil(100) };
+            distance(if is_up { start + step } else { start.saturating_sub(step) })
+        });
+        let step = match word(rules, "selectPolicy") {
+            "Disabled" => None,
+            "Min" => allowed.min(),
+            _ => allowed.max(),
+        };
+        let step = step.unwrap_or(0).min(steady);
+        if is_up { current + step } else { current - step }
+    }
+}

@@ -1,0 +1,186 @@
+//! How many replicas one metric asks for. Amounts are thousandths, so that nothing is rounded before the end.
+
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use trierarch_api::json::{at, items, or, unset, word};
+use trierarch_api::kinds::autoscaler::source;
+use trierarch_api::{LabelSelector, Object, Quantity, Registry};
+
+use super::Readings;
+use crate::pod_facts::{is_active, is_ready, phase};
+use crate::scalable::Scalable;
+
+pub(super) struct Workload<'a> {
+    pub(super) namespace: &'a str,
+    pub(super) target: &'a Scalable,
+    pub(super) pods: &'a [Arc<Object>],
+    pub(super) behavior: &'a Value,
+    pub(super) registry: &'a Registry,
+}
+
+pub(super) struct Proposal {
+    pub(super) replicas: usize,
+    pub(super) name: String,
+    /// For `status.currentMetrics`.
+    pub(super) status: Value,
+}
+
+/// What some pods use, and would if they met the target.
+#[derive(Clone, Copy, Default)]
+struct Load {
+    pods: u128,
+    used: u128,
+    aimed: u128,
+}
+
+fn millis(quantity: &Value) -> Option<u128> {
+    quantity.as_str()?.parse::<Quantity>().ok()?.millis().max(0).try_into().ok()
+}
+
+fn quantity(millis: u128) -> String {
+    Quantity::from_millis(millis.try_into().unwrap_or(i64::MAX)).to_string()
+}
+
+/// A name as one part of a path, whatever a user has put into it.
+fn segment(name: &str) -> String {
+    name.bytes()
+        .map(
+            |byte| {
+                if byte.is_ascii_alphanumeric() || b"_-".contains(&byte) { char::from(byte).to_string() } else { format!("%{byte:02X}") }
+            },
+        )
+        .collect()
+}
+
+impl Workload<'_> {
+    /// `None` while there is no reading; else the proposal, or the reason and words of why there is none.
+    pub(super) fn propose(&self, metric: &Value, readings: &Readings) -> Option<Result<Proposal, (&'static str, String)>> {
+        let (sort, stated, namespace) = (word(metric, "type"), &metric[source(metric)], self.namespace);
+        let name = or(word(stated, "name"), at(stated, "/metric/name"));
+        let series = stated["metric"]
+            .get("selector")
+            .and_then(|selector| LabelSelector::from_json(selector).ok())
+            .map(|selector| selector.to_string())
+            .unwrap_or_default();
+        let custom = |of: &str| format!("/apis/custom.metrics.k8s.io/v1beta2/namespaces/{namespace}/{of}/{}", segment(name));
+        let usage = || readings(&format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods"), &[]);
+        let (reason, reading) = match sort {
+            "Resource" => ("FailedGetResourceMetric", usage()),
+            "ContainerResource" => ("FailedGetContainerResourceMetric", usage()),
+            "Pods" => (
+                "FailedGetPodsMetric",
+                readings(&custom("pods/*"), &[("labelSelector", self.target.selector.to_string()), ("metricLabelSelector", series)]),
+            ),
+            "Object" => (
+                "FailedGetObjectMetric",
+                readings(&custom(&self.described(&stated["describedObject"])), &[("metricLabelSelector", series)]),
+            ),
+            _ => (
+                "FailedGetExternalMetric",
+                readings(
+                    &format!("/apis/external.metrics.k8s.io/v1beta1/namespaces/{namespace}/{}", segment(name)),
+                    &[("labelSelector", series)],
+                ),
+            ),
+        };
+        let outcome = reading?
+            .and_then(|list| if matches!(sort, "Object" | "External") { self.by_total(stated, &list) } else { self.by_pod(stated, &list) });
+        Some(outcome.map_err(|why| (reason, format!("failed to get {name}: {why}"))).map(|(replicas, current)| {
+            let mut status = metric.clone();
+            unset(&mut status[source(metric)], "target");
+            status[source(metric)]["current"] = current;
+            Proposal { replicas, name: name.to_owned(), status }
+        }))
+    }
+
+    fn described(&self, reference: &Value) -> String {
+        match self
+            .registry
+            .by_kind(or(word(reference, "apiVersion"), "v1"), word(reference, "kind"))
+            .map(|row| row.group_resource().to_string())
+        {
+            Some(resource) if resource == "namespaces" => "metrics".to_owned(),
+            resource => format!("{}/{}", resource.unwrap_or_else(|| segment(word(reference, "kind"))), segment(word(reference, "name"))),
+        }
+    }
+
+    /// The replicas that would meet the target; the present ones if they are near it, or if the result goes against the load.
+    fn replicas(&self, Load { pods, used, aimed }: Load, is_up: bool) -> usize {
+        let (current, tolerance) =
+            (self.target.replicas, millis(&self.behavior[if is_up { "scaleUp" } else { "scaleDown" }]["tolerance"]).unwrap_or(100));
+        let needed = used.saturating_mul(pods).div_ceil(aimed.max(1)).try_into().unwrap_or(usize::MAX);
+        match () {
+            () if current == 0 => needed,
+            () if (used > aimed) != is_up || used.abs_diff(aimed) <= aimed.saturating_mul(tolerance) / 1000 => current,
+            () if is_up => current.max(needed),
+            () => current.min(needed),
+        }
+    }
+
+    fn by_total(&self, stated: &Value, list: &Value) -> Result<(usize, Value), String> {
+        let used =
+            items(list, "items").filter_map(|item| millis(&item["value"])).reduce(|sum, one| sum + one).ok_or("no metrics returned")?;
+        let (pods, aimed, current) = match (millis(&stated["target"]["averageValue"]), self.target.replicas.max(1) as u128) {
+            (Some(each), pods) => (pods, each * pods, json!({"averageValue": quantity(used / pods)})),
+            (None, _) => {
+                let ready = self.pods.iter().filter(|pod| is_active(pod) && is_ready(&pod.value())).count();
+                (ready.max(1) as u128, millis(&stated["target"]["value"]).ok_or("it has no target")?, json!({"value": quantity(used)}))
+            }
+        };
+        Ok((self.replicas(Load { pods, used, aimed }, used > aimed), current))
+    }
+
+    fn by_pod(&self, stated: &Value, list: &Value) -> Result<(usize, Value), String> {
+        let (resource, percent) = (word(stated, "name"), stated["target"]["averageUtilization"].as_u64().map(u128::from));
+        let counts = |container: &&Value| stated.get("container").is_none_or(|name| container["name"] == *name);
+        let of_containers = |item: &Value| {
+            items(item, "containers")
+                .filter(counts)
+                .filter_map(|container| millis(&container["usage"][resource]))
+                .reduce(|sum, one| sum + one)
+        };
+        let used: HashMap<&str, u128> = items(list, "items")
+            .filter_map(|item| {
+                Some((
+                    or(at(item, "/metadata/name"), at(item, "/describedObject/name")),
+                    millis(&item["value"]).or_else(|| of_containers(item))?,
+                ))
+            })
+            .collect();
+        let request = |holder: &Value| millis(&holder["resources"]["requests"][resource]);
+        // in hundredths of those thousandths, because of the percentage
+        let [mut measured, mut silent, mut starting] = [Load::default(); 3];
+        for pod in self.pods.iter().filter(|pod| is_active(pod)) {
+            let value = pod.value();
+            let sidecars = items(&value["spec"], "initContainers").filter(|container| container["restartPolicy"] == "Always");
+            let requested = request(&value["spec"])
+                .filter(|_| stated.get("container").is_none())
+                .or_else(|| items(&value["spec"], "containers").chain(sidecars).filter(counts).map(request).sum());
+            let aimed = match percent {
+                Some(percent) => {
+                    requested.filter(|sum| *sum > 0).ok_or_else(|| format!("missing request for {resource} in Pod {}", pod.name))? * percent
+                }
+                None => millis(&stated["target"]["averageValue"]).ok_or("it has no target")? * 100,
+            };
+            let (load, used) = match used.get(pod.name.as_str()) {
+                // a start is no load
+                _ if phase(&value) == "Pending" || (resource == "cpu" && !is_ready(&value)) => (&mut starting, 0),
+                Some(used) => (&mut measured, used * 100),
+                None => (&mut silent, aimed.max(percent.and(requested).unwrap_or(0) * 100)),
+            };
+            *load = Load { pods: load.pods + 1, used: load.used + used, aimed: load.aimed + aimed };
+        }
+        let average =
+            measured.used.checked_div(measured.pods * 100).ok_or("did not receive metrics for targeted pods (pods might be unready)")?;
+        let utilization =
+            percent.map(|percent| i32::try_from(measured.used.saturating_mul(percent) / measured.aimed.max(1)).unwrap_or(i32::MAX));
+        // what is not known is taken to speak against a change
+        let is_up = measured.used > measured.aimed;
+        let assumed =
+            if is_up { Load { pods: silent.pods + starting.pods, used: 0, aimed: silent.aimed + starting.aimed } } else { silent };
+        let all = Load { pods: measured.pods + assumed.pods, used: measured.used + assumed.used, aimed: measured.aimed + assumed.aimed };
+        Ok((self.replicas(all, is_up), json!({"averageValue": quantity(average), "averageUtilization": utilization})))
+    }
+}

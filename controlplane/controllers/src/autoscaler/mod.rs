@@ -1,0 +1,162 @@
+//! HorizontalPodAutoscalers (`Spec:` Kubernetes "Horizontal Pod Autoscaling", algorithm details).
+
+mod behavior;
+mod metric;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use trierarch_api::json::{items, word};
+use trierarch_api::snapshot::Change;
+use trierarch_api::{GroupResource, Object, ObjectKey, Registry, Snapshot, Uid};
+
+use self::behavior::Past;
+use self::metric::Workload;
+use crate::action::{Action, Plan, Report, StatusWrite};
+use crate::children::amount;
+use crate::events::seconds;
+use crate::pod_facts::is_true;
+use crate::resources::PODS;
+use crate::runner::{Context, Controller};
+use crate::scalable::Scalable;
+use crate::{conditions, keys};
+
+const AUTOSCALERS: GroupResource = GroupResource::new("autoscaling", "horizontalpodautoscalers");
+/// How often each autoscaler decides.
+pub const PERIOD: Duration = Duration::from_secs(5);
+const UNTIL_ANSWERED: Duration = Duration::from_millis(200);
+
+/// What a metrics API said, or why it did not.
+pub type Reading = Result<Arc<Value>, String>;
+/// A recent answer for a path and its query. `None` means that the question is under way: a decision never waits.
+pub type Readings = Box<dyn Fn(&str, &[(&str, String)]) -> Option<Reading> + Send + Sync>;
+
+pub struct Autoscalers {
+    registry: Arc<Registry>,
+    readings: Readings,
+    past: Mutex<HashMap<Uid, Past>>,
+}
+
+impl Controller for Autoscalers {
+    fn name(&self) -> &'static str {
+        "horizontal-pod-autoscaler"
+    }
+
+    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+        keys::all(view, &AUTOSCALERS, None)
+    }
+
+    fn wake(&self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+        match (&change.old, &change.new) {
+            _ if change.resource != AUTOSCALERS => {}
+            (Some(old), None) => drop(self.past.lock().remove(&old.uid)),
+            (Some(old), Some(new)) if old.generation == new.generation => {}
+            _ => keys.extend(keys::changed(change, &AUTOSCALERS)),
+        }
+    }
+
+    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+        let Some(autoscaler) = context.get(key) else { return Plan::nothing() };
+        let mut status = json!({"observedGeneration": autoscaler.generation, "conditions": autoscaler.value()["status"]["conditions"]});
+        match self.scale(&autoscaler, &mut status, context) {
+            Some(actions) => Plan { actions, status: StatusWrite::with(&autoscaler, status), requeue_after: Some(PERIOD) },
+            None => Plan { requeue_after: Some(UNTIL_ANSWERED), ..Plan::nothing() },
+        }
+    }
+}
+
+impl Autoscalers {
+    pub fn new(registry: Arc<Registry>, readings: Readings) -> Self {
+        Self { registry, readings, past: Mutex::default() }
+    }
+
+    /// `None` until every metric has its answer.
+    fn scale(&self, autoscaler: &Object, status: &mut Value, context: &Context<'_>) -> Option<Vec<Action>> {
+        let (value, now, namespace) = (autoscaler.value(), context.now, autoscaler.namespace.as_str());
+        let (spec, reference) = (&value["spec"], &value["spec"]["scaleTargetRef"]);
+        let stop = |status: &mut Value, name, reason, why: String| {
+            conditions::set(status, name, false, (reason, &why), now);
+            let is_news = status["conditions"] != value["status"]["conditions"];
+            Some(Vec::from_iter(is_news.then(|| Action::Record(Report::warning(autoscaler, reason, why)))))
+        };
+        let Some(target) = Scalable::find(reference, namespace, context.view, &self.registry) else {
+            return stop(
+                status,
+                "AbleToScale",
+                "FailedGetScale",
+                format!("no {} {:?} that can be scaled was found", word(reference, "kind"), word(reference, "name")),
+            );
+        };
+        let (current, least, most) =
+            (target.replicas, amount(&spec["minReplicas"]).unwrap_or(1), amount(&spec["maxReplicas"]).unwrap_or(1));
+        status["currentReplicas"] = current.into();
+        conditions::set(status, "AbleToScale", true, ("ReadyForNewScale", "the target's scale can be read"), now);
+        // a user's zero pauses it, its own does not
+        if current == 0 && !is_true(&value, "ScaledToZero") {
+            return stop(
+                status,
+                "ScalingActive",
+                "ScalingDisabled",
+                "scaling is disabled since the replica count of the target is zero".to_owned(),
+            );
+        }
+        let mut pods = context.view.list(&PODS, Some(namespace));
+        pods.retain(|pod| target.selector.matches(&pod.labels));
+        let workload = Workload { namespace, target: &target, pods: &pods, behavior: &spec["behavior"], registry: &self.registry };
+        let asked: Vec<_> = items(spec, "metrics").map(|metric| workload.propose(metric, &self.readings)).collect();
+        let proposals: Vec<_> = asked.into_iter().collect::<Option<_>>()?;
+        status["currentMetrics"] =
+            proposals.iter().map(|proposal| proposal.as_ref().map_or_else(|_| json!({"type": ""}), |made| made.status.clone())).collect();
+        let highest = proposals.iter().flatten().max_by_key(|proposal| proposal.replicas);
+        let (wanted, why) = match (highest, proposals.iter().find_map(|proposal| proposal.as_ref().err())) {
+            _ if !(least..=most).contains(&current) => {
+                (current, "Current number of replicas outside of Spec.MinReplicas and Spec.MaxReplicas".to_owned())
+            }
+            // a metric that is missing might ask for more, never for fewer
+            (Some(highest), failure) if failure.is_none() || highest.replicas >= current => {
+                conditions::set(
+                    status,
+                    "ScalingActive",
+                    true,
+                    ("ValidMetricFound", &format!("the replica count follows {}", highest.name)),
+                    now,
+                );
+                let why = if highest.replicas > current {
+                    format!("{} above target", highest.name)
+                } else {
+                    "All metrics below target".to_owned()
+                };
+                (self.past.lock().entry(autoscaler.uid.clone()).or_default().temper(&spec["behavior"], current, highest.replicas, now), why)
+            }
+            (_, failure) => {
+                let (reason, why) = failure.cloned().unwrap_or(("InvalidMetricSourceType", "it has no metrics".to_owned()));
+                return stop(status, "ScalingActive", reason, why);
+            }
+        };
+        let desired = wanted.min(most).max(least);
+        let limit = match wanted.cmp(&desired) {
+            std::cmp::Ordering::Less => ("TooFewReplicas", "the desired replica count is less than the minimum replica count"),
+            std::cmp::Ordering::Equal => ("DesiredWithinRange", "the desired count is within the acceptable range"),
+            std::cmp::Ordering::Greater => ("TooManyReplicas", "the desired replica count is more than the maximum replica count"),
+        };
+        conditions::set(status, "ScalingLimited", wanted != desired, limit, now);
+        status["desiredReplicas"] = desired.into();
+        let is_zero = desired == 0 || current == 0;
+        if is_zero != is_true(&value, "ScaledToZero") {
+            // noted before the last pod goes, or a new leader would take the zero for a user's
+            conditions::set(status, "ScaledToZero", is_zero, (if is_zero { "ScaledToZero" } else { "NotScaledToZero" }, ""), now);
+        } else if desired != current {
+            status["lastScaleTime"] = seconds(now).into();
+            return Some(vec![
+                target.scale(desired),
+                Action::Record(Report::normal(autoscaler, "SuccessfulRescale", format!("New size: {desired}; reason: {why}"))),
+            ]);
+        }
+        Some(Vec::new())
+    }
+}

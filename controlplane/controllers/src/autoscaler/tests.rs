@@ -1,0 +1,71 @@
+//! From readings to replicas.
+
+use super::*;
+use crate::world::{World, owner, template};
+
+/// Four ready pods that request 100m each, of a Deployment.
+struct Scene {
+    world: World,
+    target: ObjectKey,
+    items: Arc<Mutex<Value>>,
+}
+
+impl Scene {
+    fn new(mut spec: Value) -> Self {
+        let items = Arc::new(Mutex::new(Value::Null));
+        let (read, mut pod) = (Arc::clone(&items), template("Always"));
+        // one answer for each call of `after`
+        let readings: Readings =
+            Box::new(move |_, _| Some(read.lock().take()).filter(Value::is_array).map(|items| Ok(Arc::new(json!({"items": items})))));
+        let world = World::new(Autoscalers::new(Arc::new(Registry::with_builtins()), readings));
+        let target = world.put("apps/v1 Deployment d", owner("Always", json!({"replicas": 4})));
+        pod["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "100m"}});
+        (0..4).for_each(|number| drop(world.put(&format!("v1 Pod p{number}"), pod.clone())));
+        world.run_pods();
+        spec["scaleTargetRef"] = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
+        spec["maxReplicas"] = 12.into();
+        world.put("autoscaling/v2 HorizontalPodAutoscaler h", json!({"spec": spec}));
+        Self { world, target, items }
+    }
+
+    fn after(&self, seconds: u64, used: &[&str]) -> Value {
+        let item = |(number, used)| json!({"metadata": {"name": format!("p{number}")}, "value": used});
+        *self.items.lock() = used.iter().enumerate().map(item).collect();
+        self.world.wait(seconds);
+        self.world.object(&self.target).value()["spec"]["replicas"].clone()
+    }
+}
+
+#[test]
+fn each_sort_of_metric_asks_for_what_would_meet_its_target() {
+    let (half, average) = (json!({"type": "Utilization", "averageUtilization": 50}), json!({"type": "AverageValue", "averageValue": "10"}));
+    let cpu = json!({"type": "Resource", "resource": {"name": "cpu", "target": half}});
+    let object =
+        json!({"metric": {"name": "m"}, "describedObject": {"kind": "Service", "name": "s"}, "target": {"type": "Value", "value": "10"}});
+    for (metric, used, replicas) in [
+        (cpu.clone(), &["75m"; 4][..], 6),
+        (cpu.clone(), &["55m"; 4], 4),
+        (cpu.clone(), &["10m"; 4], 1),
+        // pods without a reading speak against any change
+        (cpu.clone(), &["90m"; 2], 4),
+        (cpu.clone(), &["10m"; 3], 3),
+        (cpu, &[], 4),
+        (json!({"type": "ContainerResource", "containerResource": {"name": "cpu", "container": "c", "target": half}}), &["75m"; 4], 6),
+        (json!({"type": "Pods", "pods": {"metric": {"name": "m"}, "target": average}}), &["15"; 4], 6),
+        (json!({"type": "External", "external": {"metric": {"name": "m"}, "target": average}}), &["30", "31"], 7),
+        (json!({"type": "Object", "object": object}), &["5"], 2),
+    ] {
+        let scene = Scene::new(json!({"metrics": [metric], "behavior": {"scaleDown": {"stabilizationWindowSeconds": 0}}}));
+        assert_eq!(scene.after(5, used), replicas, "{metric} {used:?}");
+    }
+}
+
+#[test]
+fn it_grows_by_steps_shrinks_after_its_window_and_comes_back_from_its_own_zero() {
+    let queue = json!({"type": "External", "external": {"metric": {"name": "m"}, "target": {"type": "AverageValue", "averageValue": "1"}}});
+    let scene = Scene::new(json!({"metrics": [queue], "minReplicas": 0}));
+    let steps = [(5, "99"), (5, "99"), (15, "99"), (290, "0"), (10, "0"), (5, "0"), (60, "2"), (5, "2")];
+    assert_eq!(steps.map(|(seconds, length)| scene.after(seconds, &[length])), [8, 8, 12, 12, 12, 0, 2, 2]);
+    scene.world.edit(&scene.target, json!({"spec": {"replicas": 0}}));
+    assert_eq!(scene.after(60, &["99"]), 0);
+}

@@ -1,0 +1,23 @@
+//! Writes one of `status.conditions`.
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use trierarch_api::json::{items_mut, push};
+
+use crate::events::seconds;
+
+/// Sets the condition in a status, and returns it. Its time moves only when it turns.
+pub(crate) fn set<'a>(status: &'a mut Value, name: &str, is_true: bool, (reason, message): (&str, &str), now: Timestamp) -> &'a mut Value {
+    if !items_mut(status, "conditions").any(|known| known["type"] == name) {
+        push(status, "conditions", json!({"type": name}));
+    }
+    let condition = items_mut(status, "conditions").find(|known| known["type"] == name).expect("a status is an object, so it was added");
+    let state = if is_true { "True" } else { "False" };
+    if condition["status"] != state {
+        condition["status"] = state.into();
+        condition["lastTransitionTime"] = seconds(now).into();
+    }
+    condition["reason"] = reason.into();
+    condition["message"] = message.into();
+    condition
+}

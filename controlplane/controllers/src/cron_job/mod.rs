@@ -1,0 +1,93 @@
+//! CronJobs: a job for each time of a schedule. Its name holds that time, so no two leaders make it twice; of missed runs only the last is made up.
+
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use trierarch_api::json::{flag, word};
+use trierarch_api::schedule::{self, Schedule};
+use trierarch_api::snapshot::Change;
+use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot};
+
+use crate::action::{Action, Plan, Report, StatusWrite, reference};
+use crate::events::seconds;
+use crate::pod_facts::{is_true, time};
+use crate::resources::{CRON_JOBS, JOBS};
+use crate::runner::{Context, Controller};
+use crate::{children, job, keys};
+
+const SCHEDULED: &str = "batch.kubernetes.io/cronjob-scheduled-timestamp";
+
+pub(crate) struct CronJobs;
+
+impl Controller for CronJobs {
+    fn name(&self) -> &'static str {
+        "cronjob-controller"
+    }
+
+    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+        keys::all(view, &CRON_JOBS, None)
+    }
+
+    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+        keys.extend(keys::owners(change, view, (&CRON_JOBS, "CronJob"), &[JOBS]));
+    }
+
+    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+        let Some(cron) = context.get(key).filter(|cron| cron.deletion_timestamp.is_none()) else { return Plan::nothing() };
+        let mut jobs = context.view.by_term(&JOBS, Some(&key.namespace), &IndexTerm::Owner(cron.uid.clone()));
+        jobs.sort_by_key(|job| job.creation_timestamp);
+        plan(&cron, &jobs, context.now)
+    }
+}
+
+/// `jobs` are its own, oldest first.
+fn plan(cron: &Object, jobs: &[Arc<Object>], now: Timestamp) -> Plan {
+    let (value, mut plan) = (cron.value(), Plan::nothing());
+    let spec = &value["spec"];
+    let active: Vec<_> = jobs.iter().filter(|job| job::end(&job.value()).is_none()).collect();
+    let latest = |field: &str, of: fn(&Value) -> &Value| {
+        jobs.iter().filter_map(|job| time(of(&job.value()))).max().max(time(&value["status"][field]))
+    };
+    let last = latest("lastScheduleTime", |job| &job["metadata"]["annotations"][SCHEDULED]);
+    let mut references: Vec<Value> = active.iter().map(|job| reference(job)).collect();
+    references.iter_mut().for_each(|reference| reference["resourceVersion"] = Value::Null);
+    let success = latest("lastSuccessfulTime", |job| &job["status"]["completionTime"]);
+    plan.status = StatusWrite::with(
+        cron,
+        json!({"active": references, "lastScheduleTime": last.map(seconds), "lastSuccessfulTime": success.map(seconds)}),
+    );
+    // a job goes only once the status has its times
+    if plan.status.is_some() {
+        return plan;
+    }
+    for (end, limit) in [("Complete", "successfulJobsHistoryLimit"), ("Failed", "failedJobsHistoryLimit")] {
+        let ended = jobs.iter().rev().filter(|job| job.deletion_timestamp.is_none() && is_true(&job.value(), end));
+        plan.actions.extend(ended.skip(children::amount(&spec[limit]).unwrap_or(usize::MAX)).map(|job| children::delete(cron, job)));
+    }
+    let (due, next) = match schedule::zone(spec["timeZone"].as_str()).and_then(|zone| Schedule::parse(word(spec, "schedule"), zone)) {
+        _ if flag(spec, "suspend") => return plan,
+        Ok(schedule) => schedule.around(last.or(cron.creation_timestamp).unwrap_or(now), now),
+        Err(why) => return vec![Action::Record(Report::warning(cron, "UnparseableSchedule", why))].into(),
+    };
+    plan.has_passed(next, 0, now);
+    let Some(due) = due else { return plan };
+    let name = format!("{}-{}", cron.name, due.as_second() / 60);
+    if spec["startingDeadlineSeconds"].as_i64().is_some_and(|limit| now.duration_since(due).as_secs() > limit) {
+        plan.actions.push(Action::Record(Report::warning(cron, "MissSchedule", format!("Missed scheduled time to start a job: {due}"))));
+    } else if spec["concurrencyPolicy"] == "Forbid" && !active.is_empty() {
+        let why = "Not starting job because prior execution is running and concurrency policy is Forbid";
+        plan.actions.push(Action::Record(Report::normal(cron, "JobAlreadyActive", why.to_owned())));
+    } else if jobs.iter().all(|job| job.name != name) {
+        plan.actions.extend(active.iter().filter(|_| spec["concurrencyPolicy"] == "Replace").map(|job| children::delete(cron, job)));
+        let mut job = children::from_template(cron, &spec["jobTemplate"], &name);
+        job["metadata"]["annotations"][SCHEDULED] = seconds(due).into();
+        plan.actions.push(children::create(cron, JOBS, job));
+        // at once, since a job may end and go before the next plan sees it
+        plan.actions.push(Action::merge_status(cron, json!({"lastScheduleTime": seconds(due)})));
+    }
+    plan
+}

@@ -1,0 +1,140 @@
+//! Decides node by node what a DaemonSet lacks there, then on how many nodes its update may go on.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use trierarch_api::json::{at, flag, items, number, or, push};
+use trierarch_api::placement::{admits, tolerates};
+use trierarch_api::{Object, Snapshot};
+
+use crate::action::{Plan, StatusWrite};
+use crate::children::{self, BURST, share};
+use crate::history::{History, LABEL};
+use crate::names;
+use crate::pod_facts::{self, is_finished, is_ready, replaceable_in};
+use crate::resources::{NODES, PODS};
+
+const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+
+#[derive(Default, serde::Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Status {
+    observed_generation: i64,
+    desired_number_scheduled: usize,
+    current_number_scheduled: usize,
+    updated_number_scheduled: usize,
+    number_misscheduled: usize,
+    number_ready: usize,
+    number_available: usize,
+    number_unavailable: usize,
+}
+
+pub(super) fn plan(set: &Object, view: &dyn Snapshot, now: Timestamp) -> Result<Plan, Box<Plan>> {
+    let (value, history, mut plan) = (set.value(), History::of(view, set)?, Plan::nothing());
+    let (spec, hash) = (&value["spec"], history.newest.labels.get(LABEL));
+    let (template, bounds) = (template(spec, hash), &spec["updateStrategy"]["rollingUpdate"]);
+    let rolls = spec["updateStrategy"]["type"] != "OnDelete";
+    let surges = rolls && share(&bounds["maxSurge"], 1) > Some(0);
+    let pods = children::of(view, set, &PODS, &|_| true)?;
+    let mut by_node = by_node(&pods);
+    let mut status = Status { observed_generation: set.generation, ..Status::default() };
+    // nodes that get a pod; pods that go; nodes whose outdated pod serves; how many nodes use up the bound already
+    let (mut wanting, mut going, mut outdated, mut changing) = (Vec::new(), Vec::new(), Vec::new(), 0);
+    let nodes = view.list(&NODES, None);
+    for node in &nodes {
+        let here = by_node.remove(&node.name).unwrap_or_default();
+        let (may_stay, is_wanted) = fit(&template["spec"], node);
+        if !is_wanted {
+            status.number_misscheduled += usize::from(!here.is_empty());
+            going.extend(here.into_iter().filter(|_| !may_stay));
+            continue;
+        }
+        let (mut new, mut old) = (None, None);
+        for &pod in here.iter().filter(|pod| pod.deletion_timestamp.is_none()) {
+            let is_second = !surges && new.or(old).is_some();
+            let slot = if pod.labels.get(LABEL) == hash { &mut new } else { &mut old };
+            match (is_finished(&pod.value()), replaceable_in(pod, now)) {
+                (true, Some(left)) => plan.look_again_in(left),
+                (false, _) if slot.is_none() && !is_second => {
+                    *slot = Some((pod, plan.is_available(pod, number(spec, "minReadySeconds"), now)))
+                }
+                _ => going.push(pod),
+            }
+        }
+        let is_served = new.iter().chain(&old).any(|(_, is_available)| *is_available);
+        status.desired_number_scheduled += 1;
+        status.current_number_scheduled += usize::from(!here.is_empty());
+        status.updated_number_scheduled += usize::from(new.is_some() && old.is_none());
+        status.number_ready += usize::from(new.iter().chain(&old).any(|(pod, _)| is_ready(&pod.value())));
+        status.number_available += usize::from(is_served);
+        status.number_unavailable += usize::from(!is_served);
+        changing += usize::from(if surges { old.is_some() && here.len() > 1 } else { !is_served });
+        match (new, old) {
+            _ if here.is_empty() => wanting.push(node),
+            (Some((_, true)), Some((pod, _))) | (_, Some((pod, false))) if rolls => going.push(pod),
+            (None, Some((pod, true))) if rolls && here.len() == 1 => outdated.push((node, pod)),
+            _ => {}
+        }
+    }
+    going.extend(by_node.into_values().flatten());
+    let bound = share(&bounds[if surges { "maxSurge" } else { "maxUnavailable" }], status.desired_number_scheduled).unwrap_or(1).max(1);
+    for (node, pod) in outdated.into_iter().take(bound.saturating_sub(changing)) {
+        if surges { wanting.push(node) } else { going.push(pod) }
+    }
+    plan.actions.extend(going.iter().filter(|pod| pod.deletion_timestamp.is_none()).take(BURST).map(|pod| children::delete(set, pod)));
+    plan.actions
+        .extend(wanting.iter().take(BURST).map(|node| children::create(set, PODS, pod_for(set, &template, &node.name, view.revision()))));
+    plan.actions.extend(history.prune(spec, &|revision| pods.iter().any(|pod| pod.labels.get(LABEL) == revision.labels.get(LABEL))));
+    plan.status = StatusWrite::with(set, json!(status));
+    Ok(plan)
+}
+
+/// By the node that they are on or meant for, oldest first.
+fn by_node(pods: &[Arc<Object>]) -> BTreeMap<String, Vec<&Object>> {
+    let mut found: BTreeMap<String, Vec<&Object>> = BTreeMap::new();
+    for pod in pods {
+        let value = pod.value();
+        let meant = at(&value["spec"]["affinity"]["nodeAffinity"][REQUIRED], "/nodeSelectorTerms/0/matchFields/0/values/0");
+        found.entry(or(pod_facts::node(&value), meant).to_owned()).or_default().push(pod);
+    }
+    found.values_mut().for_each(|pods| pods.sort_by_key(|pod| pod.creation_timestamp));
+    found
+}
+
+/// Whether a pod that is on the node may stay, and whether one is put there.
+fn fit(spec: &Value, node: &Object) -> (bool, bool) {
+    let bears = |effect: &str| {
+        items(&node.value()["spec"], "taints")
+            .all(|taint| taint["effect"] != effect || items(spec, "tolerations").any(|toleration| tolerates(toleration, taint)))
+    };
+    let may_stay = admits(spec, node) && bears("NoExecute");
+    (may_stay, may_stay && bears("NoSchedule"))
+}
+
+/// A daemon stays on its node, however that is.
+fn template(spec: &Value, hash: Option<&String>) -> Value {
+    let mut template = spec["template"].clone();
+    template["metadata"]["labels"][LABEL] = json!(hash);
+    let network = flag(&template["spec"], "hostNetwork").then_some("network-unavailable");
+    for name in ["not-ready", "unreachable", "disk-pressure", "memory-pressure", "pid-pressure", "unschedulable"].into_iter().chain(network)
+    {
+        let effect = if matches!(name, "not-ready" | "unreachable") { "NoExecute" } else { "NoSchedule" };
+        let toleration = json!({"key": format!("node.kubernetes.io/{name}"), "operator": "Exists", "effect": effect});
+        if let Some(stated) = template["spec"]["tolerations"].as_array_mut() {
+            stated.retain(|own| own["key"] != toleration["key"] || own["effect"] != effect);
+        }
+        push(&mut template["spec"], "tolerations", toleration);
+    }
+    template
+}
+
+/// The scheduler places it, so that it can make room.
+fn pod_for(set: &Object, template: &Value, node: &str, revision: u64) -> Value {
+    let prefix = format!("{}-", set.name);
+    let mut pod = children::pod(set, template, &prefix, &names::derived(&prefix, &[&set.uid.0, node, &revision.to_string()]));
+    pod["spec"]["affinity"]["nodeAffinity"][REQUIRED] =
+        json!({"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}]});
+    pod
+}

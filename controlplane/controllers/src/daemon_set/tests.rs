@@ -1,0 +1,54 @@
+//! Which nodes get a pod, and the bounds of an update.
+
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::world::{World, owner, version};
+
+fn world(spec: Value) -> (World, ObjectKey) {
+    let world = World::new(DaemonSets);
+    (1..=4).for_each(|number| drop(world.put(&format!("v1 Node n{number}"), json!({}))));
+    let key = world.put("apps/v1 DaemonSet d", owner("Always", spec));
+    world.run_pods();
+    (world, key)
+}
+
+#[test]
+fn taints_keep_pods_away_but_not_those_of_a_node_in_trouble() {
+    let (world, set) = world(json!({}));
+    for (node, key, effect) in [("n1", "a", "NoSchedule"), ("n2", "a", "NoExecute"), ("n3", "node.kubernetes.io/unreachable", "NoExecute")]
+    {
+        world.edit(&ObjectKey::new(NODES, "", node), json!({"spec": {"taints": [{"key": key, "effect": effect}]}}));
+    }
+    world.run_pods();
+    assert_eq!(world.serving(), "111");
+    assert_eq!(["desiredNumberScheduled", "numberMisscheduled"].map(|field| world.status(&set)[field].clone()), [2, 1]);
+}
+
+#[test]
+fn a_pod_that_fails_at_once_is_replaced_after_a_pause() {
+    let (world, _) = world(json!({}));
+    let failed = world.cluster.list(&PODS)[0].key();
+    world.edit(&failed, json!({"status": {"phase": "Failed"}}));
+    assert!(world.object(&failed).deletion_timestamp.is_none());
+    world.wait(5);
+    world.run_pods();
+    assert!(!world.names(&PODS).contains(&failed.name) && world.serving() == "1111");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+    #[test]
+    fn an_update_keeps_its_bound_and_ends(bound in 1_usize..4, surges: bool, choices in prop::collection::vec(0_usize..4, 8)) {
+        let (surge, unavailable) = if surges { (bound, 0) } else { (0, bound) };
+        let (world, set) = world(json!({"updateStrategy": {"rollingUpdate": {"maxSurge": surge, "maxUnavailable": unavailable}}}));
+        world.edit(&set, version("2"));
+        for choice in choices {
+            prop_assert!(world.serving().len() >= 4 - unavailable);
+            prop_assert!(world.cluster.list(&PODS).iter().filter(|pod| pod.deletion_timestamp.is_none()).count() <= 4 + surge);
+            world.nudge(choice);
+        }
+        prop_assert_eq!(world.serving(), "2222");
+    }
+}

@@ -1,0 +1,104 @@
+//! PodDisruptionBudgets: how many of their pods may be evicted now. The API server takes from that number, and names whom it took it for.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::json;
+use trierarch_api::json::items;
+use trierarch_api::snapshot::Change;
+use trierarch_api::{Object, ObjectKey, Registry, Snapshot};
+
+use crate::action::{Plan, StatusWrite};
+use crate::children::{amount, selector, share};
+use crate::pod_facts::{is_ready, time};
+use crate::resources::{BUDGETS, PODS};
+use crate::runner::{Context, Controller};
+use crate::scalable::Scalable;
+use crate::{conditions, keys};
+
+/// A pod that is still there so long after its eviction was granted counts again, as upstream.
+const DELETION_SECONDS_MAX: i64 = 120;
+
+pub(crate) struct Budgets(pub(crate) Arc<Registry>);
+
+impl Controller for Budgets {
+    fn name(&self) -> &'static str {
+        "disruption-controller"
+    }
+
+    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+        keys::all(view, &BUDGETS, None)
+    }
+
+    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+        keys.extend(keys::changed(change, &BUDGETS));
+        for pod in keys::versions(change, &PODS) {
+            keys.extend(
+                view.list(&BUDGETS, Some(&pod.namespace))
+                    .iter()
+                    .filter(|budget| selector(budget).matches(&pod.labels))
+                    .map(|budget| budget.key()),
+            );
+        }
+    }
+
+    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+        let mut plan = Plan::nothing();
+        let Some(budget) = context.get(key) else { return plan };
+        let (value, selector, mut pods) = (budget.value(), selector(&budget), context.view.list(&PODS, Some(&key.namespace)));
+        pods.retain(|pod| selector.matches(&pod.labels));
+        let (spec, mut disrupted, mut healthy) = (&value["spec"], BTreeMap::new(), 0_usize);
+        for pod in pods.iter().filter(|pod| pod.deletion_timestamp.is_none()) {
+            let granted = &value["status"]["disruptedPods"][&pod.name];
+            // one that came later is the successor of the evicted one
+            if pod.creation_timestamp > time(granted) || plan.has_passed(time(granted), DELETION_SECONDS_MAX, context.now) {
+                healthy += usize::from(is_ready(&pod.value()));
+            } else {
+                disrupted.insert(&pod.name, granted);
+            }
+        }
+        let counted = if amount(&spec["minAvailable"]).is_some() { Ok(pods.len()) } else { self.expected(&pods, context.view) };
+        let expected = *counted.as_ref().unwrap_or(&0);
+        let desired = share(&spec["maxUnavailable"], expected)
+            .map(|most| expected.saturating_sub(most))
+            .or(share(&spec["minAvailable"], expected))
+            .unwrap_or(0);
+        let allowed = if expected == 0 { 0 } else { healthy.saturating_sub(desired) };
+        let mut status = json!({
+            "observedGeneration": budget.generation, "expectedPods": expected, "desiredHealthy": desired, "currentHealthy": healthy,
+            "disruptionsAllowed": allowed, "disruptedPods": disrupted, "conditions": value["status"]["conditions"],
+        });
+        let why = match &counted {
+            Err(why) => ("SyncFailed", why.as_str()),
+            Ok(_) => (if allowed > 0 { "SufficientPods" } else { "InsufficientPods" }, ""),
+        };
+        conditions::set(&mut status, "DisruptionAllowed", allowed > 0, why, context.now)["observedGeneration"] = budget.generation.into();
+        plan.status = StatusWrite::with(&budget, status);
+        plan
+    }
+}
+
+impl Budgets {
+    /// How many replicas the owners of these pods want.
+    fn expected(&self, pods: &[Arc<Object>], view: &dyn Snapshot) -> Result<usize, String> {
+        let owner_of = |child: &Object| {
+            Scalable::find(
+                items(&child.value()["metadata"], "ownerReferences").find(|owner| owner["controller"] == true)?,
+                &child.namespace,
+                view,
+                &self.0,
+            )
+        };
+        let one_of_each: BTreeMap<_, _> = pods.iter().filter_map(|pod| Some((&pod.controller()?.uid, pod))).collect();
+        let mut wanted = BTreeMap::new();
+        for pod in one_of_each.values() {
+            let owner = owner_of(pod).ok_or_else(|| format!("found no controllers for pod {:?}", pod.name))?;
+            let owner = owner_of(&owner.object).filter(|above| above.object.kind.kind == "Deployment").unwrap_or(owner);
+            wanted.insert(owner.object.uid.clone(), owner.replicas);
+        }
+        Ok(wanted.values().sum())
+    }
+}

@@ -1,0 +1,75 @@
+//! Jobs: pods until enough have succeeded or too many have failed (`Spec:` Kubernetes "Jobs").
+
+mod indexes;
+mod ledger;
+mod plan;
+#[cfg(test)]
+mod tests;
+mod verdict;
+
+use serde_json::Value;
+use trierarch_api::snapshot::Change;
+use trierarch_api::{Object, ObjectKey, Snapshot};
+
+use crate::action::Plan;
+use crate::keys;
+use crate::pod_facts::{condition, time};
+use crate::resources::{JOBS, PODS};
+use crate::runner::{Context, Controller};
+
+/// Keys are jobs, and pods that hold the finalizer of a job which no longer counts them.
+pub(crate) struct Jobs;
+
+/// The condition `Complete` or `Failed`, if one is true.
+pub(crate) fn end(job: &Value) -> Option<&Value> {
+    ["Complete", "Failed"].into_iter().filter_map(|name| condition(job, name)).find(|condition| condition["status"] == "True")
+}
+
+fn is_ours(job: &Value) -> bool {
+    job["spec"]["managedBy"].as_str().is_none_or(|manager| manager == "kubernetes.io/job-controller")
+}
+
+fn is_over(job: &Object) -> bool {
+    job.deletion_timestamp.is_some() || end(&job.value()).is_some()
+}
+
+fn is_abandoned(pod: &Object, view: &dyn Snapshot) -> bool {
+    let job = || pod.controller().and_then(|owner| view.get(&JOBS, &pod.namespace, &owner.name).filter(|job| job.uid == owner.uid));
+    ledger::is_tracked(pod) && job().is_none_or(|job| is_over(&job) && is_ours(&job.value()))
+}
+
+impl Controller for Jobs {
+    fn name(&self) -> &'static str {
+        "job-controller"
+    }
+
+    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+        view.list(&PODS, None)
+            .iter()
+            .filter(|pod| is_abandoned(pod, view))
+            .map(|pod| pod.key())
+            .chain(keys::all(view, &JOBS, None))
+            .collect()
+    }
+
+    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+        keys.extend(keys::owners(change, view, (&JOBS, "Job"), &[PODS]));
+        let over = keys::changed(change, &JOBS).filter(|_| change.new.as_deref().is_none_or(is_over));
+        let beside = over.map(|job| view.list(&PODS, Some(&job.namespace))).unwrap_or_default();
+        keys.extend(keys::versions(change, &PODS).chain(&beside).filter(|pod| is_abandoned(pod, view)).map(|pod| pod.key()));
+    }
+
+    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+        let Some(object) = context.get(key) else { return Plan::nothing() };
+        if key.resource == PODS {
+            return Vec::from_iter(is_abandoned(&object, context.view).then(|| ledger::untrack(&object))).into();
+        }
+        let value = object.value();
+        match end(&value) {
+            _ if object.deletion_timestamp.is_some() => Plan::nothing(),
+            Some(end) => plan::expire(&object, time(&end["lastTransitionTime"]), context.now),
+            None if is_ours(&value) => plan::plan(&object, context.view, context.now).unwrap_or_else(|first| *first),
+            None => Plan::nothing(),
+        }
+    }
+}

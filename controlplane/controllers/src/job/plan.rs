@@ -1,0 +1,207 @@
+//! Decides which pods a job gets and loses, and what its status says.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use trierarch_api::json::{flag, items, items_mut, push};
+use trierarch_api::{Object, Snapshot};
+
+use super::ledger::{self, FAILURES, FINALIZER, IGNORED, INDEX, Ledger, annotation, has_failed, is_tracked, untrack};
+use super::verdict::{self, Verdict};
+use crate::action::{Action, Plan, Report, StatusWrite};
+use crate::children::{self, BURST, amount};
+use crate::events::seconds;
+use crate::pod_facts::{ended_at, is_active, is_finished, is_ready, is_true, node, phase, time};
+use crate::resources::PODS;
+use crate::{conditions, names};
+
+struct Job<'a> {
+    object: &'a Object,
+    spec: &'a Value,
+    pods: &'a [Arc<Object>],
+    /// Those that have come furthest first.
+    active: Vec<&'a Object>,
+    terminating: Vec<&'a Object>,
+    ledger: Ledger<'a>,
+    revision: u64,
+    now: Timestamp,
+}
+
+pub(super) fn plan(object: &Object, view: &dyn Snapshot, now: Timestamp) -> Result<Plan, Box<Plan>> {
+    let (value, pods, mut plan) = (object.value(), children::of(view, object, &PODS, &|_| true)?, Plan::nothing());
+    let (mut active, terminating): (Vec<&Object>, _) =
+        pods.iter().map(|pod| &**pod).filter(|pod| !is_finished(&pod.value())).partition(|pod| is_active(pod));
+    active.sort_by_cached_key(|pod| (!is_ready(&pod.value()), node(&pod.value()).is_empty(), pod.creation_timestamp));
+    let job = Job {
+        object,
+        spec: &value["spec"],
+        pods: &pods,
+        active,
+        terminating,
+        ledger: Ledger::of(&value, &pods),
+        revision: view.revision(),
+        now,
+    };
+    let is_suspended = flag(job.spec, "suspend");
+    let started = (!is_suspended).then(|| time(&value["status"]["startTime"]).unwrap_or(now));
+    let is_late = job.spec["activeDeadlineSeconds"].as_i64().is_some_and(|limit| started.is_some() && plan.has_passed(started, limit, now));
+    let verdict = verdict::of(&value, &job.ledger, &job.active, is_late);
+
+    let mut status = job.ledger.status(job.spec);
+    status["conditions"] = value["status"]["conditions"].clone();
+    status["startTime"] = json!(started.map(seconds));
+    status["active"] = job.active.len().into();
+    status["terminating"] = job.terminating.len().into();
+    status["ready"] = job.active.iter().filter(|pod| is_ready(&pod.value())).count().into();
+    // the latest pod of an index is the only record of how often that has failed
+    let is_needed = |pod: &Object| {
+        verdict.is_none()
+            && annotation(pod, INDEX).and_then(|index| job.ledger.latest.get(&index)).is_some_and(|latest| latest.uid == pod.uid)
+    };
+    plan.actions.extend(job.ledger.settled.iter().filter(|pod| !is_needed(pod)).take(BURST).map(|pod| untrack(pod)));
+    if let Some(verdict) = verdict {
+        job.finish(&verdict, &mut status, &mut plan);
+    } else {
+        if is_suspended != is_true(&value, "Suspended") {
+            let (event, message) = if is_suspended { ("Suspended", "Job suspended") } else { ("Resumed", "Job resumed") };
+            conditions::set(&mut status, "Suspended", is_suspended, (&format!("Job{event}"), message), now);
+            plan.actions.push(Action::Record(Report::normal(object, event, message.to_owned())));
+        }
+        job.scale(&mut plan);
+    }
+    plan.status = StatusWrite::with(object, status);
+    Ok(plan)
+}
+
+/// `ttlSecondsAfterFinished`
+pub(super) fn expire(job: &Object, ended: Option<Timestamp>, now: Timestamp) -> Plan {
+    let mut plan = Plan::nothing();
+    if job.value()["spec"]["ttlSecondsAfterFinished"].as_i64().is_some_and(|ttl| plan.has_passed(ended, ttl, now)) {
+        plan.actions.push(Action::delete_with_dependents(job));
+    }
+    plan
+}
+
+/// 10 s after the first failure, doubling up to 10 minutes.
+fn pause_seconds(failures: usize) -> i64 {
+    (5 << failures.min(7)).min(600)
+}
+
+impl Job<'_> {
+    fn finish(&self, verdict: &Verdict, status: &mut Value, plan: &mut Plan) {
+        let ([ending, ended], why) = (verdict::conditions(verdict.is_success), (verdict.reason.as_str(), verdict.message.as_str()));
+        conditions::set(status, ending, true, why, self.now);
+        if !is_true(&self.object.value(), ending) {
+            return;
+        }
+        if verdict.is_success {
+            self.dismiss(&self.active, plan);
+        } else {
+            plan.actions.extend(self.active.iter().map(|pod| children::delete(self.object, pod)));
+        }
+        if self.pods.iter().all(|pod| is_finished(&pod.value()) && !is_tracked(pod)) {
+            conditions::set(status, ended, true, why, self.now);
+            let report = if verdict.is_success {
+                status["completionTime"] = seconds(self.now).into();
+                Report::normal(self.object, "Completed", "Job completed".to_owned())
+            } else {
+                let reasons = ["BackoffLimitExceeded", "DeadlineExceeded", "PodFailurePolicy", "FailedIndexes", "MaxFailedIndexesExceeded"];
+                Report::warning(self.object, reasons.into_iter().find(|known| *known == why.0).unwrap_or("Failed"), verdict.message.clone())
+            };
+            plan.actions.push(Action::Record(report));
+        }
+    }
+
+    /// Deletes pods without counting them as failed.
+    fn dismiss(&self, pods: &[&Object], plan: &mut Plan) {
+        plan.actions.extend(pods.iter().filter(|pod| is_tracked(pod)).map(|pod| untrack(pod)));
+        plan.actions.extend(pods.iter().map(|pod| children::delete(self.object, pod)));
+    }
+
+    fn scale(&self, plan: &mut Plan) {
+        let (completions, succeeded) = (amount(&self.spec["completions"]), self.ledger.succeeded.total());
+        let wanted = amount(&self.spec["parallelism"]).unwrap_or(1).min(match completions {
+            _ if flag(self.spec, "suspend") => 0,
+            Some(completions) => completions.saturating_sub(succeeded),
+            // the first success says that the queue is empty
+            None if succeeded > 0 => self.active.len(),
+            None => usize::MAX,
+        });
+        let (is_indexed, closed) =
+            (self.spec["completionMode"] == "Indexed", self.ledger.completed_indexes.union(&self.ledger.failed_indexes));
+        let mut taken = BTreeSet::new();
+        let (useful, mut surplus): (Vec<&Object>, Vec<_>) = self.active.iter().partition(|pod| {
+            !is_indexed
+                || annotation(pod, INDEX).is_some_and(|index| Some(index) < completions && !closed.contains(index) && taken.insert(index))
+        });
+        surplus.extend(useful.iter().skip(wanted));
+        // one that was adopted, or whose dismissal was cut short
+        for pod in useful.iter().take(wanted).filter(|pod| !is_tracked(pod)) {
+            plan.actions
+                .push(Action::merge(pod, json!({"metadata": {"finalizers": ([&pod.finalizers[..], &[FINALIZER.to_owned()]].concat())}})));
+        }
+        self.dismiss(&surplus, plan);
+
+        let awaited = if self.spec["podReplacementPolicy"] == "Failed" { &self.terminating[..] } else { &[] };
+        taken.extend(awaited.iter().filter_map(|pod| annotation(pod, INDEX)));
+        let missing = wanted.saturating_sub(useful.len() + awaited.len()).min(BURST);
+        if missing == 0 || (self.spec.get("backoffLimitPerIndex").is_none() && !self.has_paused(plan)) {
+            return;
+        }
+        let pods: Vec<Value> = if is_indexed {
+            let open = closed.gaps(completions.unwrap_or(0)).filter(|index| !taken.contains(index));
+            open.filter_map(|index| self.indexed_pod(index, plan)).take(missing).collect()
+        } else {
+            (0..missing).map(|serial| self.pod(&format!("{}-", self.object.name), serial)).collect()
+        };
+        plan.actions.extend(pods.into_iter().map(|pod| children::create(self.object, PODS, pod)));
+    }
+
+    /// Whether the pause for the failures since the last success is over.
+    fn has_paused(&self, plan: &mut Plan) -> bool {
+        let counts = |pod: &Object| has_failed(self.spec, pod) && (is_tracked(pod) || pod.deletion_timestamp.is_none());
+        let mut failures: Vec<_> = self.pods.iter().filter(|pod| counts(pod)).map(|pod| ended_at(pod)).collect();
+        if !failures.is_empty() {
+            let success = self.pods.iter().filter(|pod| phase(&pod.value()) == "Succeeded").filter_map(|pod| ended_at(pod)).max();
+            failures.retain(|failure| *failure > success);
+        }
+        failures.iter().max().is_none_or(|last| plan.has_passed(*last, pause_seconds(failures.len()), self.now))
+    }
+
+    fn pod(&self, prefix: &str, serial: usize) -> Value {
+        let name = names::derived(prefix, &[&self.object.uid.0, &self.revision.to_string(), &serial.to_string()]);
+        let mut pod = children::pod(self.object, &self.spec["template"], prefix, &name);
+        push(&mut pod["metadata"], "finalizers", FINALIZER);
+        pod
+    }
+
+    /// `None` while the index pauses after a failure.
+    fn indexed_pod(&self, index: usize, plan: &mut Plan) -> Option<Value> {
+        let before = self.ledger.latest.get(&index).filter(|pod| is_tracked(pod));
+        if before.is_some_and(|pod| !plan.has_passed(ended_at(pod), pause_seconds(ledger::predecessors(pod) + 1), self.now)) {
+            return None;
+        }
+        let mut pod = self.pod(&format!("{:.1$}-{index}-", self.object.name, 56 - index.to_string().len()), index);
+        pod["spec"]["hostname"] = format!("{}-{index}", self.object.name).into();
+        ["labels", "annotations"].iter().for_each(|map| pod["metadata"][map][INDEX] = index.to_string().into());
+        if self.spec.get("backoffLimitPerIndex").is_some() {
+            for name in [FAILURES, IGNORED] {
+                let adds = |pod: &Object| matches!(ledger::rule(self.spec, pod), Some(("Ignore", _))) == (name == IGNORED);
+                let count = before.map_or(0, |pod| annotation(pod, name).unwrap_or(0) + usize::from(adds(pod)));
+                pod["metadata"]["annotations"][name] = count.to_string().into();
+            }
+        }
+        let variable =
+            json!({"name": "JOB_COMPLETION_INDEX", "valueFrom": {"fieldRef": {"fieldPath": format!("metadata.labels['{INDEX}']")}}});
+        for list in ["initContainers", "containers"] {
+            for container in
+                items_mut(&mut pod["spec"], list).filter(|container| items(container, "env").all(|own| own["name"] != variable["name"]))
+            {
+                push(container, "env", variable.clone());
+            }
+        }
+        Some(pod)
+    }
+}

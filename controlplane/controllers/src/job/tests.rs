@@ -1,0 +1,128 @@
+//! Jobs from beginning to end, also with a leader that dies in the middle of a plan.
+
+use proptest::prelude::*;
+use serde_json::json;
+
+use super::*;
+use crate::action::Action;
+use crate::events::seconds;
+use crate::pod_facts::is_active;
+use crate::world::{World, owner};
+
+fn world(spec: Value) -> (World, ObjectKey) {
+    let world = World::new(Jobs);
+    let key = world.put("batch/v1 Job j", owner("Never", spec));
+    (world, key)
+}
+
+fn active(world: &World) -> Vec<ObjectKey> {
+    world.cluster.list(&PODS).iter().filter(|pod| is_active(pod)).map(|pod| pod.key()).collect()
+}
+
+/// The first active pod ends.
+fn exit(world: &World, code: i32) {
+    let state = json!({"terminated": {"exitCode": code, "finishedAt": seconds(world.cluster.now())}});
+    world.edit(
+        &active(world)[0],
+        json!({"status": {"phase": if code == 0 { "Succeeded" } else { "Failed" }, "containerStatuses": [{"name": "c", "state": state}]}}),
+    );
+}
+
+fn outcome(world: &World, job: &ObjectKey) -> Value {
+    end(&world.object(job).value()).map(|end| end["reason"].clone()).unwrap_or_default()
+}
+
+#[test]
+fn a_job_that_always_fails_pauses_longer_each_time_gives_up_and_expires() {
+    let (world, job) = world(json!({"backoffLimit": 2, "ttlSecondsAfterFinished": 60}));
+    for pause in [10, 20] {
+        exit(&world, 1);
+        world.wait(pause - 1);
+        assert_eq!(active(&world), []);
+        world.wait(1);
+    }
+    exit(&world, 1);
+    assert_eq!((outcome(&world, &job), &world.status(&job)["failed"]), (json!("BackoffLimitExceeded"), &json!(3)));
+    world.wait(60);
+    assert_eq!(world.names(&JOBS), "");
+}
+
+#[test]
+fn each_index_has_its_own_limit() {
+    let (world, job) = world(json!({"completionMode": "Indexed", "completions": 3, "parallelism": 3, "backoffLimitPerIndex": 1}));
+    [1, 0, 0].into_iter().for_each(|code| exit(&world, code));
+    world.wait(10);
+    exit(&world, 1);
+    assert_eq!(outcome(&world, &job), "FailedIndexes");
+    assert_eq!(
+        ["failedIndexes", "completedIndexes", "failed"].map(|field| world.status(&job)[field].clone()),
+        [json!("0"), json!("1,2"), json!(2)]
+    );
+}
+
+#[test]
+fn rules_ignore_a_failure_or_make_it_the_last() {
+    let rule = |action, code| json!({"action": action, "onExitCodes": {"operator": "In", "values": [code]}});
+    let (world, job) = world(json!({"backoffLimit": 0, "podFailurePolicy": {"rules": [rule("Ignore", 3), rule("FailJob", 4)]}}));
+    exit(&world, 3);
+    world.wait(10);
+    exit(&world, 4);
+    assert_eq!(outcome(&world, &job), "PodFailurePolicy");
+}
+
+#[test]
+fn a_success_policy_ends_the_other_pods() {
+    let (world, job) = world(
+        json!({"completionMode": "Indexed", "completions": 2_000_000_000, "parallelism": 3, "successPolicy": {"rules": [{"succeededIndexes": "0-1"}]}}),
+    );
+    exit(&world, 0);
+    assert_eq!(active(&world).len(), 3);
+    exit(&world, 0);
+    assert_eq!((outcome(&world, &job), active(&world)), (json!("SuccessPolicy"), vec![]));
+}
+
+#[test]
+fn a_suspension_is_no_failure_and_stops_the_deadline() {
+    let (world, job) = world(json!({"backoffLimit": 0, "activeDeadlineSeconds": 10}));
+    world.edit(&job, json!({"spec": {"suspend": true}}));
+    world.wait(60);
+    assert_eq!(world.names(&PODS), "");
+    world.edit(&job, json!({"spec": {"suspend": false}}));
+    world.wait(9);
+    assert_eq!(active(&world).len(), 1);
+    world.wait(1);
+    assert_eq!(outcome(&world, &job), "DeadlineExceeded");
+}
+
+#[test]
+fn the_pods_of_a_deleted_job_are_let_go_and_anothers_job_gets_none() {
+    let (world, job) = world(json!({}));
+    world.put("batch/v1 Job other", owner("Never", json!({"managedBy": "example.org/queue"})));
+    world.remove(&job);
+    assert!(matches!(&world.cluster.list(&PODS)[..], [pod] if pod.finalizers.is_empty()));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(32))]
+    #[test]
+    fn each_pod_counts_once_wherever_a_plan_is_cut(mode in "Indexed|NonIndexed", steps in prop::collection::vec((0_usize..5, 0_usize..4), 30)) {
+        let (world, job) = world(json!({"completionMode": mode, "completions": 6, "parallelism": 3, "backoffLimit": 99}));
+        let mut ended = [0, 0];
+        for (event, writes) in steps.into_iter().chain([(0, 99); 20]) {
+            if let (Some(pod), Some(count)) = (active(&world).first(), ended.get_mut(event)) {
+                *count += 1;
+                let pod = world.cluster.set_status(pod, json!({"phase": (["Succeeded", "Failed"][event])}));
+                world.cluster.apply(Action::delete(&pod).into()).unwrap();
+            }
+            world.cluster.advance(std::time::Duration::from_secs(600));
+            let mut plan = world.decide(&job);
+            // the status is written even after a failed action, and not after the leader's death
+            plan.status.take_if(|_| writes % 2 == 0);
+            plan.actions.truncate(writes);
+            world.cluster.apply(plan).unwrap();
+            prop_assert!(active(&world).len() <= 3);
+        }
+        prop_assert_eq!(["succeeded", "failed"].map(|field| world.status(&job)[field].as_i64().unwrap_or(0)), ended);
+        prop_assert_eq!((ended[0], outcome(&world, &job)), (6, json!("CompletionsReached")));
+    }
+}

@@ -1,0 +1,65 @@
+//! Whether a job has succeeded or failed, in upstream's order and words. A verdict stands from the moment at which the status has it.
+
+use serde_json::Value;
+use trierarch_api::Object;
+use trierarch_api::json::{items, word};
+
+use super::indexes::Indexes;
+use super::ledger::Ledger;
+use crate::children::amount;
+use crate::pod_facts::condition;
+
+pub(super) struct Verdict {
+    pub(super) is_success: bool,
+    pub(super) reason: String,
+    pub(super) message: String,
+}
+
+/// The condition that tells it while pods are ending, and the one after that.
+pub(super) fn conditions(is_success: bool) -> [&'static str; 2] {
+    if is_success { ["SuccessCriteriaMet", "Complete"] } else { ["FailureTarget", "Failed"] }
+}
+
+pub(super) fn of(job: &Value, ledger: &Ledger<'_>, active: &[&Object], is_late: bool) -> Option<Verdict> {
+    let spec = &job["spec"];
+    let verdict =
+        |is_success, reason: &str, message: &str| Some(Verdict { is_success, reason: reason.to_owned(), message: message.to_owned() });
+    for is_success in [true, false] {
+        if let Some(told) = condition(job, conditions(is_success)[0]).filter(|told| told["status"] == "True") {
+            return verdict(is_success, word(told, "reason"), word(told, "message"));
+        }
+    }
+    let (limit, completions) = (amount(&spec["backoffLimit"]).unwrap_or(0), amount(&spec["completions"]).unwrap_or(1));
+    let restarts = if spec["template"]["spec"]["restartPolicy"] == "OnFailure" { active.iter().map(|pod| restarts(pod)).sum() } else { 0 };
+    let (completed, lost) = (&ledger.completed_indexes, ledger.failed_indexes.len());
+    let is_met = |rule: &Value| {
+        let meant = rule["succeededIndexes"].as_str().map(|text| Indexes::new(text, &[], completions));
+        let done = meant.as_ref().map_or(completed.len(), |meant| meant.len() + completed.len() - meant.union(completed).len());
+        amount(&rule["succeededCount"]).or(meant.map(|meant| meant.len())).is_some_and(|wanted| done >= wanted.max(1))
+    };
+    if let Some(why) = &ledger.fatal {
+        verdict(false, "PodFailurePolicy", why)
+    } else if ledger.failed.total() > limit || restarts >= limit.max(1) {
+        verdict(false, "BackoffLimitExceeded", "Job has reached the specified backoff limit")
+    } else if is_late {
+        verdict(false, "DeadlineExceeded", "Job was active longer than specified deadline")
+    } else if amount(&spec["maxFailedIndexes"]).is_some_and(|most| lost > most) {
+        verdict(false, "MaxFailedIndexesExceeded", "Job has exceeded the specified maximal number of failed indexes")
+    } else if lost > 0 && lost + completed.len() >= completions {
+        verdict(false, "FailedIndexes", "Job has failed indexes")
+    } else if let Some(index) = items(&spec["successPolicy"], "rules").position(is_met) {
+        verdict(true, "SuccessPolicy", &format!("Matched rules at index {index}"))
+    } else if ledger.succeeded.total() >= completions && active.is_empty() {
+        verdict(true, "CompletionsReached", "Reached expected number of succeeded pods")
+    } else {
+        None
+    }
+}
+
+fn restarts(pod: &Object) -> usize {
+    let status = &pod.value()["status"];
+    items(status, "initContainerStatuses")
+        .chain(items(status, "containerStatuses"))
+        .filter_map(|container| amount(&container["restartCount"]))
+        .sum()
+}

@@ -1,0 +1,41 @@
+//! The keys that a change concerns, in the ways that many controllers share.
+
+use std::sync::Arc;
+
+use trierarch_api::snapshot::Change;
+use trierarch_api::{GroupResource, Object, ObjectKey, Snapshot};
+
+pub(crate) fn all(view: &dyn Snapshot, resource: &GroupResource, namespace: Option<&str>) -> Vec<ObjectKey> {
+    view.list(resource, namespace).iter().map(|object| object.key()).collect()
+}
+
+/// The object before and after, if it is of this resource.
+pub(crate) fn versions<'a>(change: &'a Change, resource: &GroupResource) -> impl Iterator<Item = &'a Arc<Object>> + use<'a> {
+    let is_meant = change.resource == *resource;
+    change.old.iter().chain(&change.new).filter(move |_| is_meant)
+}
+
+/// The object itself, if it is of this resource.
+pub(crate) fn changed(change: &Change, resource: &GroupResource) -> Option<ObjectKey> {
+    versions(change, resource).next().map(|object| object.key())
+}
+
+/// An owner of this resource and kind if it has changed, or manages what has, or may now adopt it.
+pub(crate) fn owners(
+    change: &Change,
+    view: &dyn Snapshot,
+    (resource, kind): (&GroupResource, &str),
+    children: &[GroupResource],
+) -> Vec<ObjectKey> {
+    let mut keys = Vec::from_iter(changed(change, resource));
+    let is_news =
+        change.new.as_ref().is_some_and(|new| change.old.as_ref().is_none_or(|old| old.labels != new.labels || old.controller().is_some()));
+    for child in children.iter().flat_map(|children| versions(change, children)) {
+        match child.controller() {
+            Some(owner) if owner.kind == kind => keys.push(ObjectKey::new(resource.clone(), &child.namespace, &owner.name)),
+            None if is_news => keys.extend(all(view, resource, Some(&child.namespace))),
+            _ => {}
+        }
+    }
+    keys
+}

@@ -1,0 +1,123 @@
+//! LoadBalancer Services and our Ingresses answer at the addresses of the ready nodes. A port belongs to the oldest that asks for it.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use trierarch_api::ingress::{self, INGRESSES};
+use trierarch_api::json::{has, items, number, word};
+use trierarch_api::snapshot::Change;
+use trierarch_api::{Object, ObjectKey, Snapshot};
+
+use crate::action::{Action, Plan, Report};
+use crate::pod_facts::{condition, is_ready};
+use crate::resources::{NODES, SERVICES};
+use crate::runner::{Context, Controller};
+use crate::{conditions, keys};
+
+/// Its message repeats the addresses that we gave a Service: other ones are another controller's, and stay.
+const GIVEN: &str = "trierarch.io/NodeAddresses";
+/// SSH, the API, raft, the tunnel, the agent: a Service must not cut a machine off.
+const RESERVED: [i64; 5] = [22, 6443, 6444, 8472, 10250];
+const ADDRESSES_MAX: usize = 16;
+
+/// Keys are those that ask.
+pub(crate) struct NodeAddresses;
+
+fn shown(object: &Value) -> String {
+    items(&object["status"]["loadBalancer"], "ingress").map(|entry| entry["ip"].as_str().unwrap_or("?")).collect::<Vec<_>>().join(",")
+}
+
+fn asks(object: &Object) -> bool {
+    let value = object.value();
+    if object.kind.is(&INGRESSES) {
+        return ingress::is_ours(&value);
+    }
+    value["spec"]["type"] == "LoadBalancer"
+        && !has(&value["spec"], "loadBalancerClass")
+        && ["", condition(&value, GIVEN).map_or("", |given| word(given, "message"))].contains(&shown(&value).as_str())
+}
+
+fn address(node: &Object) -> Option<String> {
+    let value = node.value();
+    let internal = items(&value["status"], "addresses").find(|address| address["type"] == "InternalIP")?;
+    (is_ready(&value) && !node.labels.contains_key("node.kubernetes.io/exclude-from-external-load-balancers"))
+        .then(|| word(internal, "address").to_owned())
+}
+
+/// Oldest first.
+fn askers(view: &dyn Snapshot) -> Vec<Arc<Object>> {
+    let mut all: Vec<_> =
+        [SERVICES, INGRESSES].iter().flat_map(|resource| view.list(resource, None)).filter(|object| asks(object)).collect();
+    all.sort_by_key(|object| object.creation_timestamp);
+    all
+}
+
+/// Why an object cannot have its ports.
+fn conflict(object: &Object, view: &dyn Snapshot) -> Option<String> {
+    let mut holders: BTreeMap<(i64, bool), String> = RESERVED.map(|port| ((port, port == 8472), "the nodes themselves".to_owned())).into();
+    for asker in askers(view) {
+        let (holder, ports): (_, Vec<_>) = if asker.kind.is(&INGRESSES) {
+            ("Ingresses".to_owned(), ingress::PORTS.map(|port| (port.into(), false)).into())
+        } else {
+            (
+                format!("Service {}/{}", asker.namespace, asker.name),
+                items(&asker.value()["spec"], "ports").map(|port| (number(port, "port"), port["protocol"] == "UDP")).collect(),
+            )
+        };
+        let taken = ports.iter().find_map(|port| {
+            Some(format!("port {} of the nodes is taken by {}", port.0, holders.get(port).filter(|other| **other != holder)?))
+        });
+        if asker.uid == object.uid {
+            return taken;
+        }
+        holders.extend(ports.into_iter().filter(|_| taken.is_none()).map(|port| (port, holder.clone())));
+    }
+    None
+}
+
+impl Controller for NodeAddresses {
+    fn name(&self) -> &'static str {
+        "service-controller"
+    }
+
+    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+        askers(view).iter().map(|object| object.key()).collect()
+    }
+
+    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+        let (old, new) = (change.old.as_deref(), change.new.as_deref());
+        if change.resource == NODES && old.and_then(address) != new.and_then(address) {
+            keys.extend(self.all(view));
+        } else if let Some(key) = keys::changed(change, &SERVICES).or_else(|| keys::changed(change, &INGRESSES)) {
+            // a port may have become free, or taken by an older one
+            if old.is_some_and(asks) != new.is_some_and(asks)
+                || old.zip(new).is_some_and(|(old, new)| asks(old) && old.value()["spec"]["ports"] != new.value()["spec"]["ports"])
+            {
+                keys.extend(self.all(view).into_iter().filter(|other| key.resource == SERVICES || other.resource == SERVICES));
+            }
+            keys.push(key);
+        }
+    }
+
+    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+        let Some(object) = context.get(key).filter(|object| asks(object)) else { return Plan::nothing() };
+        let (value, conflict) = (object.value(), conflict(&object, context.view));
+        let nodes = if conflict.is_none() { context.view.list(&NODES, None) } else { Vec::new() };
+        let addresses: Vec<String> = nodes.iter().filter_map(|node| address(node)).take(ADDRESSES_MAX).collect();
+        let mut plan =
+            Plan::from(Vec::from_iter(conflict.map(|why| Action::Record(Report::warning(&object, "SyncLoadBalancerFailed", why)))));
+        if shown(&value) != addresses.join(",") {
+            let mut status = json!({"loadBalancer": {"ingress": addresses.iter().map(|ip| json!({"ip": ip})).collect::<Value>()}});
+            if key.resource == SERVICES {
+                status["conditions"] = value["status"]["conditions"].clone();
+                conditions::set(&mut status, GIVEN, !addresses.is_empty(), ("ReadyNodes", &addresses.join(",")), context.now);
+            }
+            plan.status = crate::action::StatusWrite::with(&object, status);
+        }
+        plan
+    }
+}

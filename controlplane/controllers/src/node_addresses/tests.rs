@@ -1,0 +1,19 @@
+//! Who gets the nodes' addresses.
+
+use super::*;
+use crate::world::World;
+
+#[test]
+fn the_oldest_has_a_port_and_another_controllers_address_stays() {
+    let world = World::new(NodeAddresses);
+    world.put("v1 Node n1", json!({"status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}], "conditions": [{"type": "Ready", "status": "True"}]}}));
+    let services = [("z", 80), ("y", 80), ("x", 22)].map(|(name, port)| {
+        world.wait(1);
+        world.put(&format!("v1 Service {name}"), json!({"spec": {"type": "LoadBalancer", "ports": [{"port": port}]}}))
+    });
+    let addresses = || services.each_ref().map(|key| shown(&world.object(key).value()));
+    assert_eq!(addresses(), ["10.0.0.1", "", ""]);
+    assert!(world.told().contains("port 80 of the nodes is taken by Service default/z"));
+    world.edit(&services[0], json!({"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.1"}]}}}));
+    assert_eq!(addresses(), ["192.0.2.1", "10.0.0.1", ""]);
+}

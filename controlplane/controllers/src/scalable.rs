@@ -1,0 +1,37 @@
+//! Any object with a `scale` subresource, custom ones too.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use trierarch_api::json::word;
+use trierarch_api::{LabelSelector, Object, Registry, Snapshot, Subresource};
+
+use crate::action::Action;
+use crate::children::amount;
+
+pub(crate) struct Scalable {
+    pub(crate) object: Arc<Object>,
+    pub(crate) replicas: usize,
+    pub(crate) selector: LabelSelector,
+}
+
+impl Scalable {
+    /// By the `apiVersion`, `kind` and `name` of a reference. Of the first only the group counts.
+    pub(crate) fn find(reference: &Value, namespace: &str, view: &dyn Snapshot, registry: &Registry) -> Option<Self> {
+        let group = word(reference, "apiVersion").split_once('/').unwrap_or_default().0;
+        let row = registry.of_group(group).into_iter().find(|row| row.kind == word(reference, "kind"))?;
+        let object = view.get(&row.storage(), namespace, word(reference, "name")).filter(|object| object.kind.has(Subresource::Scale))?;
+        let value = object.value();
+        let [wanted, _, selector] = object.kind.scale_paths().map(|path| path.iter().fold(&*value, |value, name| &value[name]));
+        let selector = match selector.as_str() {
+            Some(text) => LabelSelector::parse(text).ok()?,
+            None if group.is_empty() => LabelSelector::from_map(selector, true),
+            None => LabelSelector::from_json(selector).ok()?,
+        };
+        Some(Self { replicas: amount(wanted).unwrap_or(0), selector, object })
+    }
+
+    pub(crate) fn scale(&self, replicas: usize) -> Action {
+        Action::merge(&self.object, self.object.kind.scale_paths()[0].iter().rfold(json!(replicas), |inner, name| json!({*name: inner})))
+    }
+}

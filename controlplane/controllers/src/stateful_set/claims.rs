@@ -1,0 +1,65 @@
+//! The claims of a StatefulSet's pod. They go only by garbage collection, if the retention policy has given them an owner.
+
+use serde_json::{Value, json};
+use trierarch_api::json::{at, items, members, unset};
+use trierarch_api::volumes::CLAIMS;
+use trierarch_api::{Object, Snapshot};
+
+use crate::action::{Action, controller_reference};
+use crate::children;
+
+/// Each template, with the name of its claim for this pod.
+fn templates<'a>(spec: &'a Value, pod: &'a str) -> impl Iterator<Item = (&'a Value, String)> {
+    items(spec, "volumeClaimTemplates").map(move |template| (template, format!("{}-{pod}", at(template, "/metadata/name"))))
+}
+
+/// The pod's volumes: its claims, and those of its template that have other names.
+pub(super) fn volumes(spec: &Value, pod: &Value) -> Vec<Value> {
+    let volume =
+        |(template, claim): (&Value, String)| json!({"name": template["metadata"]["name"], "persistentVolumeClaim": {"claimName": claim}});
+    let claimed: Vec<Value> = templates(spec, at(pod, "/metadata/name")).map(volume).collect();
+    claimed
+        .iter()
+        .chain(items(&pod["spec"], "volumes").filter(|own| claimed.iter().all(|claim| claim["name"] != own["name"])))
+        .cloned()
+        .collect()
+}
+
+/// Whether a claim of an earlier pod of this name is about to go.
+pub(super) fn are_leaving(set: &Object, pod: &str, view: &dyn Snapshot) -> bool {
+    templates(&set.value()["spec"], pod)
+        .filter_map(|(_, name)| view.get(&CLAIMS, &set.namespace, &name))
+        .any(|claim| claim.deletion_timestamp.is_some() || claim.controller().is_some_and(|owner| owner.kind == "Pod" && owner.name == pod))
+}
+
+pub(super) fn create_missing(set: &Object, pod: &str, view: &dyn Snapshot) -> Vec<Action> {
+    let spec = &set.value()["spec"];
+    let create = |(template, name): (&Value, String)| {
+        let mut claim = children::from_template(set, template, &name);
+        if spec["persistentVolumeClaimRetentionPolicy"]["whenDeleted"] != "Delete" {
+            unset(&mut claim["metadata"], "ownerReferences");
+        }
+        members(&spec["selector"], "matchLabels").for_each(|(key, value)| claim["metadata"]["labels"][key] = value.clone());
+        children::create(set, CLAIMS, claim)
+    };
+    templates(spec, pod).filter(|(_, name)| view.get(&CLAIMS, &set.namespace, name).is_none()).map(create).collect()
+}
+
+/// Gives a pod's claims the owner that the policy asks for, unless something else manages them.
+pub(super) fn set_owners(set: &Object, pod: &Object, is_surplus: bool, view: &dyn Snapshot) -> Vec<Action> {
+    let spec = &set.value()["spec"];
+    let deletes = |when: &str| spec["persistentVolumeClaimRetentionPolicy"][when] == "Delete";
+    let owner = if is_surplus && deletes("whenScaled") { Some(pod) } else { deletes("whenDeleted").then_some(set) };
+    let change = |(_, name): (&Value, String)| {
+        let claim = view.get(&CLAIMS, &set.namespace, &name)?;
+        let (value, present) = (claim.value(), claim.controller().map(|controller| &controller.uid));
+        let others = items(&value["metadata"], "ownerReferences").filter(|reference| reference["controller"] != true).cloned();
+        (present != owner.map(|owner| &owner.uid) && present.is_none_or(|uid| [&set.uid, &pod.uid].contains(&uid))).then(|| {
+            Action::merge(
+                &claim,
+                json!({"metadata": {"ownerReferences": others.chain(owner.map(controller_reference)).collect::<Value>()}}),
+            )
+        })
+    };
+    templates(spec, &pod.name).filter_map(change).collect()
+}

@@ -1,0 +1,144 @@
+//! Decides the next step of a StatefulSet: first what is missing, then what is too much, then what is outdated.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use trierarch_api::json::number;
+use trierarch_api::{Object, Snapshot};
+
+use super::claims;
+use crate::action::{Plan, StatusWrite};
+use crate::children::{self, BURST, amount, share};
+use crate::history::{History, LABEL};
+use crate::pod_facts::{is_finished, is_ready, phase};
+use crate::resources::PODS;
+
+struct Member {
+    pod: Arc<Object>,
+    is_available: bool,
+}
+
+struct Set<'a> {
+    object: &'a Object,
+    spec: &'a Value,
+    view: &'a dyn Snapshot,
+    members: BTreeMap<usize, Member>,
+    wanted: Range<usize>,
+    /// Pods of lower ordinals stay at `current`.
+    partition: usize,
+    current: &'a Object,
+    update: &'a Object,
+}
+
+pub(super) fn plan(object: &Object, view: &dyn Snapshot, now: Timestamp) -> Result<Plan, Box<Plan>> {
+    let (value, history, mut plan) = (object.value(), History::of(view, object)?, Plan::nothing());
+    let spec = &value["spec"];
+    let ordinal = |pod: &Object| pod.name.strip_prefix(&object.name)?.strip_prefix('-')?.parse::<usize>().ok();
+    let member = |pod: Arc<Object>| {
+        Some((ordinal(&pod)?, Member { is_available: plan.is_available(&pod, number(spec, "minReadySeconds"), now), pod }))
+    };
+    let start = amount(&spec["ordinals"]["start"]).unwrap_or(0);
+    let set = Set {
+        object,
+        spec,
+        view,
+        members: children::of(view, object, &PODS, &|pod| ordinal(pod).is_some())?.into_iter().filter_map(member).collect(),
+        wanted: start..start + amount(&spec["replicas"]).unwrap_or(1),
+        partition: start + amount(&spec["updateStrategy"]["rollingUpdate"]["partition"]).unwrap_or(0),
+        current: history.older.iter().find(|revision| value["status"]["currentRevision"] == revision.name).unwrap_or(&history.newest),
+        update: &history.newest,
+    };
+    for (ordinal, member) in &set.members {
+        plan.actions.extend(claims::set_owners(object, &member.pod, !set.wanted.contains(ordinal), view));
+    }
+    set.step(&mut plan, now);
+    plan.actions.extend(history.prune(spec, &|revision| revision.uid == set.current.uid || set.count(|member| member.is_of(revision)) > 0));
+    plan.status = StatusWrite::with(object, set.status());
+    Ok(plan)
+}
+
+impl Member {
+    fn is_of(&self, revision: &Object) -> bool {
+        self.stays() && self.pod.labels.get(LABEL) == Some(&revision.name)
+    }
+
+    fn stays(&self) -> bool {
+        self.pod.deletion_timestamp.is_none()
+    }
+}
+
+impl Set<'_> {
+    fn count(&self, which: impl Fn(&Member) -> bool) -> usize {
+        self.members.values().filter(|member| which(member)).count()
+    }
+
+    fn step(&self, plan: &mut Plan, now: Timestamp) {
+        let is_ordered = self.spec["podManagementPolicy"] != "Parallel";
+        let at_once = if is_ordered { 1 } else { BURST };
+        let delete = |member: &Member| children::delete(self.object, &member.pod);
+        let lacking: Vec<usize> = self
+            .wanted
+            .clone()
+            .filter(|ordinal| !self.members.get(ordinal).is_some_and(|member| member.is_available))
+            .take(at_once + if is_ordered { 0 } else { self.members.len() })
+            .collect();
+        for ordinal in &lacking {
+            let name = format!("{}-{ordinal}", self.object.name);
+            match self.members.get(ordinal) {
+                Some(member) if !member.stays() => {}
+                Some(member) if is_finished(&member.pod.value()) => match crate::pod_facts::replaceable_in(&member.pod, now) {
+                    None => plan.actions.push(delete(member)),
+                    Some(left) => plan.look_again_in(left),
+                },
+                Some(member) if phase(&member.pod.value()) == "Pending" => {
+                    plan.actions.extend(claims::create_missing(self.object, &name, self.view))
+                }
+                None if !claims::are_leaving(self.object, &name, self.view) => {
+                    plan.actions.extend(claims::create_missing(self.object, &name, self.view));
+                    plan.actions.push(children::create(self.object, PODS, self.pod(*ordinal, &name)));
+                }
+                _ => {}
+            }
+        }
+        if is_ordered && !lacking.is_empty() {
+            return;
+        }
+        let surplus: Vec<&Member> =
+            self.members.iter().rev().filter(|(ordinal, _)| !self.wanted.contains(ordinal)).map(|(_, member)| member).collect();
+        // in order, an unhealthy pod goes only if it is the one that holds the others up
+        let may_go =
+            |member: &Member| member.stays() && (!is_ordered || member.is_available || self.count(|member| !member.is_available) == 1);
+        plan.actions.extend(surplus.iter().take(at_once).filter(|member| may_go(member)).map(|member| delete(member)));
+        if (is_ordered && !surplus.is_empty()) || self.spec["updateStrategy"]["type"] == "OnDelete" {
+            return;
+        }
+        let allowed = share(&self.spec["updateStrategy"]["rollingUpdate"]["maxUnavailable"], self.wanted.len()).unwrap_or(1).max(1);
+        let rolled = self.members.range(self.partition.min(self.wanted.end)..self.wanted.end).rev().map(|(_, member)| member);
+        let (serving, broken): (Vec<_>, Vec<_>) =
+            rolled.filter(|member| member.stays() && !member.is_of(self.update)).partition(|member| member.is_available);
+        plan.actions.extend(broken.into_iter().chain(serving.into_iter().take(allowed.saturating_sub(lacking.len()))).map(delete));
+    }
+
+    fn pod(&self, ordinal: usize, name: &str) -> Value {
+        let revision = if ordinal < self.partition { self.current } else { self.update };
+        let mut pod = children::pod(self.object, &revision.value()["data"]["spec"]["template"], &format!("{}-", self.object.name), name);
+        let labels =
+            json!({LABEL: revision.name, "statefulset.kubernetes.io/pod-name": name, "apps.kubernetes.io/pod-index": ordinal.to_string()});
+        let spec = json!({"hostname": name, "subdomain": self.spec["serviceName"], "volumes": claims::volumes(self.spec, &pod)});
+        trierarch_api::merge::json::merge(&mut pod, &json!({"metadata": {"labels": labels}, "spec": spec}));
+        pod
+    }
+
+    fn status(&self) -> Value {
+        let (ready, updated) = (self.count(|member| is_ready(&member.pod.value())), self.count(|member| member.is_of(self.update)));
+        let current = if [ready, updated, self.members.len()] == [self.wanted.len(); 3] { self.update } else { self.current };
+        json!({
+            "observedGeneration": self.object.generation, "collisionCount": 0, "replicas": self.members.len(), "readyReplicas": ready,
+            "availableReplicas": self.count(|member| member.is_available), "updatedReplicas": updated, "updateRevision": self.update.name,
+            "currentReplicas": self.count(|member| member.is_of(current)), "currentRevision": current.name,
+        })
+    }
+}

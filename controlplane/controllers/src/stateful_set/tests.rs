@@ -1,0 +1,82 @@
+//! Order, bounds, and what becomes of claims.
+
+use proptest::prelude::*;
+use serde_json::{Value, json};
+
+use super::*;
+use crate::world::{World, owner, version};
+
+fn world(mut spec: Value) -> (World, ObjectKey) {
+    spec["volumeClaimTemplates"] =
+        json!([{"metadata": {"name": "data"}, "spec": {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1"}}}}]);
+    let world = World::new(StatefulSets);
+    let key = world.put("apps/v1 StatefulSet s", owner("Always", spec));
+    (world, key)
+}
+
+#[test]
+fn pods_come_in_order_and_go_in_reverse_and_claims_stay() {
+    let (world, set) = world(json!({"replicas": 2, "ordinals": {"start": 5}, "minReadySeconds": 3}));
+    world.run_pods();
+    assert_eq!(world.names(&PODS), "s-5");
+    world.wait(3);
+    world.run_pods();
+    world.edit(&set, json!({"spec": {"replicas": 0}}));
+    world.nudge(0);
+    assert_eq!(world.names(&PODS), "s-5");
+    assert_eq!(world.names(&CLAIMS), "data-s-5 data-s-6");
+    assert!(world.cluster.list(&CLAIMS).iter().all(|claim| claim.owner_references.is_empty()));
+}
+
+#[test]
+fn a_partition_holds_also_for_a_pod_that_is_made_again() {
+    let (world, set) = world(json!({"replicas": 3, "updateStrategy": {"type": "RollingUpdate", "rollingUpdate": {"partition": 2}}}));
+    world.run_pods();
+    world.edit(&set, version("2"));
+    world.delete(&ObjectKey::new(PODS, "default", "s-0"));
+    world.run_pods();
+    assert_eq!(world.serving(), "112");
+}
+
+#[test]
+fn on_delete_waits_and_an_earlier_template_takes_its_revision_again() {
+    let (world, set) = world(json!({"replicas": 2, "updateStrategy": {"type": "OnDelete"}}));
+    world.run_pods();
+    ["2", "3", "2"].iter().for_each(|name| world.edit(&set, version(name)));
+    world.delete(&ObjectKey::new(PODS, "default", "s-0"));
+    world.run_pods();
+    assert_eq!((world.serving().as_str(), world.cluster.list(&REVISIONS).len()), ("21", 3));
+}
+
+#[test]
+fn a_claim_that_goes_with_its_pod_is_not_given_to_the_next() {
+    let (world, set) =
+        world(json!({"replicas": 2, "persistentVolumeClaimRetentionPolicy": {"whenScaled": "Delete", "whenDeleted": "Delete"}}));
+    for replicas in [1, 2] {
+        world.run_pods();
+        world.edit(&set, json!({"spec": {"replicas": replicas}}));
+    }
+    let claims = world.cluster.list(&CLAIMS);
+    assert_eq!([0, 1].map(|index| claims[index].controller().unwrap().name.as_str()), ["s", "s-1"]);
+    assert_eq!(world.names(&PODS), "s-0");
+    world.remove(&claims[1].key());
+    assert_eq!(world.names(&PODS), "s-0 s-1");
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(24))]
+    #[test]
+    fn an_update_keeps_its_bound_and_ends(bound in 1_usize..4, policy in "Parallel|OrderedReady", choices in prop::collection::vec(0_usize..5, 12)) {
+        let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": bound}});
+        let (world, set) = world(json!({"replicas": 5, "podManagementPolicy": policy, "updateStrategy": strategy, "revisionHistoryLimit": 0}));
+        world.run_pods();
+        world.edit(&set, version("2"));
+        prop_assert_eq!(world.serving().len(), 5 - bound);
+        for choice in choices {
+            world.nudge(choice);
+            prop_assert!(world.serving().len() >= 5 - bound);
+        }
+        prop_assert_eq!(world.serving(), "22222");
+        prop_assert_eq!(&world.status(&set)["currentRevision"], &world.names(&REVISIONS));
+    }
+}

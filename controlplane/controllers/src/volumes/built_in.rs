@@ -1,0 +1,41 @@
+//! The provisioner of directories on a node's disk. It makes only the object; the agent makes the directory for the first pod.
+
+use serde_json::{Value, json};
+use trierarch_api::Object;
+use trierarch_api::json::{has, texts};
+use trierarch_api::volumes::{BUILT_IN, VOLUMES};
+
+use crate::action::{Action, Plan, Report, Reports, reference};
+
+/// Why a directory cannot be what a claim's spec asks for, and what would.
+pub(super) fn refusal(spec: &Value) -> Option<&'static str> {
+    if texts(spec, "accessModes").any(|mode| mode.ends_with("Many")) {
+        Some(
+            "a volume of this class is on one node: ask for ReadWriteOnce, which pods on that node can share, or use an nfs volume or a CSI driver for shared storage",
+        )
+    } else if spec["volumeMode"] == "Block" {
+        Some("a volume of this class is a directory: ask for volumeMode Filesystem")
+    } else if ["dataSource", "dataSourceRef", "selector", "volumeAttributesClassName"].iter().any(|field| has(spec, field)) {
+        Some(
+            "a volume of this class is new and empty: leave out dataSource, selector and volumeAttributesClassName, or use a CSI driver's class",
+        )
+    } else {
+        None
+    }
+}
+
+pub(super) fn provision(claim: &Object, class: &Value, node: &str) -> Plan {
+    let (name, wanted) = (format!("pvc-{}", claim.uid.0), &claim.value()["spec"]);
+    let object = json!({
+        "metadata": {"name": name, "annotations": {"pv.kubernetes.io/provisioned-by": BUILT_IN}},
+        "spec": {
+            "claimRef": reference(claim), "accessModes": wanted["accessModes"], "capacity": {"storage": wanted["resources"]["requests"]["storage"]},
+            "storageClassName": class["metadata"]["name"], "persistentVolumeReclaimPolicy": class["reclaimPolicy"],
+            "csi": {"driver": BUILT_IN, "volumeHandle": name, "volumeAttributes": {"node": node}},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}]}},
+        },
+    });
+    let success = Some(Report::normal(claim, "ProvisioningSucceeded", format!("Successfully provisioned volume {name}")));
+    let reports = Reports { success, failure: Some(Report::warning(claim, "ProvisioningFailed", String::new())) };
+    Action::Create { resource: VOLUMES, namespace: String::new(), object, reports }.into()
+}

@@ -1,0 +1,126 @@
+//! The next step of one claim: a class, a volume, the binding, its status, its end.
+
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+use trierarch_api::admission::classes;
+use trierarch_api::json::{at, has, word};
+use trierarch_api::volumes::{BUILT_IN, CLAIM_PROTECTION, CLASSES, NO_PROVISIONER, SELECTED_NODE, VOLUMES};
+use trierarch_api::volumes::{claim_names, class_name, is_reserved_for, mismatch, size};
+use trierarch_api::{Object, Snapshot, placement};
+
+use super::built_in;
+use crate::action::{Action, Plan, Report, StatusWrite, reference};
+use crate::pod_facts::node;
+use crate::resources::{NODES, PODS};
+
+const COMPLETED: &str = "pv.kubernetes.io/bind-completed";
+pub(super) const BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
+const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+
+/// The pods on nodes that name the claim.
+pub(super) fn users(claim: &Object, view: &dyn Snapshot) -> Vec<Arc<Object>> {
+    let uses = |pod: &Value| !node(pod).is_empty() && claim_names(pod).any(|name| name == claim.name);
+    view.list(&PODS, Some(&claim.namespace)).into_iter().filter(|pod| uses(&pod.value())).collect()
+}
+
+pub(super) fn plan(claim: &Object, view: &dyn Snapshot) -> Plan {
+    let value = claim.value();
+    if claim.deletion_timestamp.is_some() {
+        // a pod that only waits for its ephemeral claim to go has ended
+        let is_free = users(claim, view).iter().all(|pod| pod.value()["metadata"]["deletionGracePeriodSeconds"] == 0);
+        let is_protected = claim.finalizers.iter().any(|finalizer| finalizer == CLAIM_PROTECTION);
+        return Vec::from_iter((is_free && is_protected).then(|| Action::remove_finalizer(claim, CLAIM_PROTECTION))).into();
+    }
+    let (name, was_bound) = (at(&value, "/spec/volumeName"), has(&value["metadata"]["annotations"], COMPLETED));
+    match view.get(&VOLUMES, "", name).map(|volume| (mismatch(&volume.value(), &value), volume)) {
+        _ if name.is_empty() => unbound(claim, view),
+        Some((why, volume)) if why.is_none() || is_reserved_for(&volume.value(), &value) => bind(claim, &volume),
+        _ if was_bound => Plan { status: StatusWrite::with(claim, json!({"phase": "Lost"})), ..Plan::nothing() },
+        Some((Some(why), _)) => Report::warning(claim, "VolumeMismatch", format!("Cannot bind to requested volume {name:?}: {why}")).into(),
+        _ => Plan::nothing(),
+    }
+}
+
+fn bind(claim: &Object, volume: &Object) -> Plan {
+    let (value, offered) = (claim.value(), &volume.value()["spec"]);
+    let by_us = |is_chosen: bool| if is_chosen { json!({}) } else { json!({BY_CONTROLLER: "yes"}) };
+    if offered["claimRef"]["uid"] != claim.uid.0 {
+        return Action::merge(
+            volume,
+            json!({"metadata": {"annotations": by_us(has(offered, "claimRef"))}, "spec": {"claimRef": reference(claim)}}),
+        )
+        .into();
+    }
+    if !has(&value["metadata"]["annotations"], COMPLETED) || !has(&value["spec"], "volumeName") {
+        let mut annotations = by_us(has(&value["spec"], "volumeName"));
+        annotations[COMPLETED] = "yes".into();
+        return Action::merge(claim, json!({"metadata": {"annotations": annotations}, "spec": {"volumeName": volume.name}})).into();
+    }
+    let (is_built_in, wanted) = (offered["csi"]["driver"] == BUILT_IN, &value["spec"]["resources"]["requests"]);
+    if is_built_in && size(wanted) > size(&offered["capacity"]) {
+        return Action::merge(volume, json!({"spec": {"capacity": {"storage": wanted["storage"]}}})).into();
+    }
+    // when another driver's volume grows, its resizer or the node says so
+    if value["status"]["phase"] == "Bound" && !is_built_in {
+        return Plan::nothing();
+    }
+    let status = json!({"phase": "Bound", "accessModes": offered["accessModes"], "capacity": offered["capacity"], "currentVolumeAttributesClassName": offered["volumeAttributesClassName"]});
+    Plan { status: StatusWrite::with(claim, status), ..Plan::nothing() }
+}
+
+fn unbound(claim: &Object, view: &dyn Snapshot) -> Plan {
+    let value = claim.value();
+    let (annotations, class) =
+        (&value["metadata"]["annotations"], view.get(&CLASSES, "", class_name(&value)).map(|class| class.value()).unwrap_or_default());
+    let annotate = |annotations: Value| Plan::from(Action::merge(claim, json!({"metadata": {"annotations": annotations}})));
+    let (provisioner, selected) = (word(&class, "provisioner"), view.get(&NODES, "", word(annotations, SELECTED_NODE)));
+    let waits = selected.is_none() && (class["volumeBindingMode"] == "WaitForFirstConsumer" || provisioner == BUILT_IN);
+    let is_reachable = |volume: &Value| {
+        !waits && selected.as_ref().is_none_or(|node| placement::selects(&volume["spec"]["nodeAffinity"]["required"], node))
+    };
+    let serves = |volume: &Value| mismatch(volume, &value).is_none() && (has(&volume["spec"], "claimRef") || is_reachable(volume));
+    let rank = |spec: &Value| (!has(&spec["claimRef"], "uid"), !has(spec, "claimRef"), size(&spec["capacity"]));
+    if let Some(volume) =
+        view.list(&VOLUMES, None).iter().filter(|volume| serves(&volume.value())).min_by_key(|volume| rank(&volume.value()["spec"]))
+    {
+        return bind(claim, volume);
+    }
+    // a default class may have come after the claim
+    let mut defaulted = Value::clone(&value);
+    if classes::apply(view, &claim.kind, &mut defaulted).is_ok() && defaulted != *value {
+        return Action::Update { key: claim.key(), object: defaulted }.into();
+    }
+    let failed = |why: String| Report::warning(claim, "ProvisioningFailed", why).into();
+    if let Some(why) = built_in::refusal(&value["spec"]).filter(|_| provisioner == BUILT_IN) {
+        return failed(why.to_owned());
+    }
+    match (provisioner, selected) {
+        ("", _) if class_name(&value).is_empty() => {
+            Report::normal(claim, "FailedBinding", "no persistent volumes available for this claim and no storage class is set".to_owned())
+                .into()
+        }
+        ("", _) => failed(format!("storageclass.storage.k8s.io {:?} not found", class_name(&value))),
+        // the node or its volume has gone since the scheduler chose: it chooses again
+        (NO_PROVISIONER, _) | (_, None) if has(annotations, SELECTED_NODE) => annotate(json!({SELECTED_NODE: null})),
+        // a pod that names its node has never met the scheduler
+        _ if waits => {
+            match users(claim, view).iter().find_map(|pod| view.get(&NODES, "", node(&pod.value()))).filter(|_| provisioner == BUILT_IN) {
+                Some(node) => annotate(json!({SELECTED_NODE: node.name})),
+                None => Report::normal(claim, "WaitForFirstConsumer", "waiting for first consumer to be created before binding".to_owned())
+                    .into(),
+            }
+        }
+        (NO_PROVISIONER, _) => failed("no volume of this class fits, and it has no provisioner".to_owned()),
+        (BUILT_IN, Some(node)) => built_in::provision(claim, &class, &node.name),
+        _ if annotations[PROVISIONER] != provisioner => {
+            annotate(json!({PROVISIONER: provisioner, "volume.beta.kubernetes.io/storage-provisioner": provisioner}))
+        }
+        _ => Report::normal(
+            claim,
+            "ExternalProvisioning",
+            format!("Waiting for the provisioner {provisioner:?} to create a volume: see that it runs"),
+        )
+        .into(),
+    }
+}

@@ -1,0 +1,97 @@
+//! Claims find volumes, volumes follow their claims, and both stay while they are needed (`Spec:` Kubernetes "Persistent Volumes").
+//!
+//! A binding is written into the volume first, with the version that it was decided on: of two claims one wins.
+
+mod attach;
+mod built_in;
+mod claim;
+#[cfg(test)]
+mod tests;
+mod volume;
+
+use trierarch_api::json::{at, has, items};
+use trierarch_api::snapshot::Change;
+use trierarch_api::volumes::{ATTACHMENTS, CLAIMS, CLASSES, DRIVERS, VOLUMES, claim_name, claim_names};
+use trierarch_api::{Object, ObjectKey, Snapshot};
+
+use crate::action::Plan;
+use crate::pod_facts::is_active;
+use crate::resources::{NODES, PODS};
+use crate::runner::{Context, Controller};
+use crate::{children, keys};
+
+/// Keys are claims, volumes, and pods with ephemeral volumes.
+pub(crate) struct Volumes;
+
+fn has_ephemeral(pod: &Object) -> bool {
+    items(&pod.value()["spec"], "volumes").any(|volume| has(volume, "ephemeral")) && is_active(pod)
+}
+
+impl Controller for Volumes {
+    fn name(&self) -> &'static str {
+        "persistentvolume-controller"
+    }
+
+    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+        let pods = view.list(&PODS, None).iter().filter(|pod| has_ephemeral(pod)).map(|pod| pod.key()).collect();
+        [pods, keys::all(view, &CLAIMS, None), keys::all(view, &VOLUMES, None)].concat()
+    }
+
+    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+        let volume = |object: &Object, pointer| ObjectKey::new(VOLUMES, "", at(&object.value(), pointer));
+        for pod in keys::versions(change, &PODS) {
+            keys.extend(has_ephemeral(pod).then(|| pod.key()));
+            for claim in claim_names(&pod.value()).filter_map(|name| view.get(&CLAIMS, &pod.namespace, &name)) {
+                keys.extend([claim.key(), volume(&claim, "/spec/volumeName")]);
+            }
+        }
+        for claim in keys::versions(change, &CLAIMS) {
+            keys.extend([claim.key(), volume(claim, "/spec/volumeName")]);
+            if change.new.is_none() {
+                keys.extend(claim.controller().map(|owner| ObjectKey::new(PODS, &claim.namespace, &owner.name)));
+                // it may have gone between the two writes of its binding
+                keys.extend(
+                    view.list(&VOLUMES, None)
+                        .iter()
+                        .filter(|volume| volume.value()["spec"]["claimRef"]["uid"] == claim.uid.0)
+                        .map(|volume| volume.key()),
+                );
+            }
+        }
+        let mut is_offer = change.resource == CLASSES;
+        for volume in keys::versions(change, &VOLUMES) {
+            let reference = &volume.value()["spec"]["claimRef"];
+            keys.extend([volume.key(), ObjectKey::new(CLAIMS, at(reference, "/namespace"), at(reference, "/name"))]);
+            is_offer |= reference.is_null();
+        }
+        if is_offer {
+            keys.extend(
+                view.list(&CLAIMS, None).iter().filter(|claim| claim.value()["status"]["phase"] != "Bound").map(|claim| claim.key()),
+            );
+        }
+        keys.extend(keys::versions(change, &ATTACHMENTS).map(|attachment| volume(attachment, "/spec/source/persistentVolumeName")));
+        if change.resource == DRIVERS
+            || (change.resource == NODES && change.old.as_deref().map(attach::in_use) != change.new.as_deref().map(attach::in_use))
+        {
+            keys.extend(keys::all(view, &VOLUMES, None));
+        }
+    }
+
+    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+        match context.get(key) {
+            Some(claim) if key.resource == CLAIMS => claim::plan(&claim, context.view),
+            Some(volume) if key.resource == VOLUMES => volume::plan(&volume, context.view, context.now),
+            Some(pod) if has_ephemeral(&pod) => ephemeral_claims(&pod, context.view),
+            _ => Plan::nothing(),
+        }
+    }
+}
+
+fn ephemeral_claims(pod: &Object, view: &dyn Snapshot) -> Plan {
+    let value = pod.value();
+    let missing = items(&value["spec"], "volumes").filter_map(|volume| {
+        let name = claim_name(&value, volume).filter(|name| view.get(&CLAIMS, &pod.namespace, name).is_none())?;
+        Some(children::create(pod, CLAIMS, children::from_template(pod, volume["ephemeral"].get("volumeClaimTemplate")?, &name)))
+    });
+    Vec::from_iter(missing).into()
+}

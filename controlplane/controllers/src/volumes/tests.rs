@@ -1,0 +1,77 @@
+//! Claims and volumes from beginning to end.
+
+use serde_json::{Value, json};
+use trierarch_api::merge::json::merge;
+use trierarch_api::volumes::{BUILT_IN, CLAIM_PROTECTION, DATA_REMOVED, remover};
+
+use super::*;
+use crate::world::{World, template};
+
+fn claim(world: &World, name: &str, more: Value) -> ObjectKey {
+    let mut spec = json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "2Gi"}}});
+    merge(&mut spec, &more);
+    world.put(&format!("v1 PersistentVolumeClaim {name}"), json!({"metadata": {"finalizers": [CLAIM_PROTECTION]}, "spec": spec}))
+}
+
+fn volume(world: &World, name: &str, size: &str) -> ObjectKey {
+    let spec =
+        json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": size}, "csi": {"driver": "example.org", "volumeHandle": name}});
+    world.put(&format!("v1 PersistentVolume {name}"), json!({"spec": spec}))
+}
+
+/// A pod that uses claim `a`, and its node.
+fn user(world: &World, node: &str) -> [ObjectKey; 2] {
+    let mut pod = template("Always");
+    merge(&mut pod["spec"], &json!({"nodeName": node, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "a"}}]}));
+    [
+        world.put(&format!("v1 Pod on-{node}"), pod),
+        world.put(&format!("v1 Node {node}"), json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}})),
+    ]
+}
+
+#[test]
+fn the_smallest_that_fits_is_bound_and_never_given_to_another() {
+    let world = World::new(Volumes);
+    let volumes = [("large", "9Gi"), ("right", "3Gi"), ("small", "1Gi")].map(|(name, size)| volume(&world, name, size));
+    let bound = |claim: &ObjectKey| at(&world.object(claim).value(), "/spec/volumeName").to_owned();
+    let claims = ["a", "b", "c"].map(|name| claim(&world, name, json!({})));
+    assert_eq!(claims.each_ref().map(bound), ["right", "large", ""]);
+    world.delete(&claims[0]);
+    assert_eq!(bound(&claim(&world, "a", json!({}))), "");
+    assert_eq!(volumes.each_ref().map(|volume| world.status(volume)["phase"].clone()), ["Bound", "Released", "Available"]);
+    world.remove(&volumes[0]);
+    assert_eq!(world.status(&claims[1])["phase"], "Lost");
+}
+
+#[test]
+fn a_directory_comes_with_the_first_pod_and_goes_after_the_last_if_the_policy_says_so() {
+    for (policy, node) in [("Delete", Some("n1")), ("Retain", None)] {
+        let world = World::new(Volumes);
+        world.put("storage.k8s.io/v1 StorageClass c", json!({"provisioner": BUILT_IN, "reclaimPolicy": policy}));
+        let own = claim(&world, "a", json!({"storageClassName": "c"}));
+        assert_eq!(world.names(&VOLUMES), "");
+        let [pod, _] = user(&world, "n1");
+        let volume = world.cluster.list(&VOLUMES)[0].key();
+        world.delete(&own);
+        assert_eq!(world.status(&volume)["phase"], "Bound");
+        world.remove(&pod);
+        assert_eq!(remover(&world.object(&volume).value()), node);
+        world.edit(&volume, json!({"status": {"reason": node.map(|_| DATA_REMOVED)}}));
+        assert_eq!(world.names(&VOLUMES).is_empty(), node.is_some());
+    }
+}
+
+#[test]
+fn a_volume_moves_only_when_the_first_node_has_let_go() {
+    let world = World::new(Volumes);
+    volume(&world, "v", "2Gi");
+    claim(&world, "a", json!({}));
+    let [[pod, node], _] = ["n1", "n2"].map(|node| user(&world, node));
+    let attached =
+        || world.cluster.list(&ATTACHMENTS).iter().map(|each| at(&each.value(), "/spec/nodeName").to_owned()).collect::<String>();
+    world.edit(&node, json!({"status": {"volumesInUse": ["kubernetes.io/csi/example.org^v"]}}));
+    world.remove(&pod);
+    assert!(attached() == "n1" && world.told().contains("Multi-Attach error"));
+    world.edit(&node, json!({"status": {"volumesInUse": null}}));
+    assert_eq!(attached(), "n2");
+}

@@ -1,0 +1,49 @@
+//! The next step of one volume: its phase, where it is attached, and what becomes of it after its claim.
+
+use jiff::Timestamp;
+use serde_json::json;
+use trierarch_api::json::{has, word};
+use trierarch_api::volumes::{CLAIMS, DATA_REMOVED, VOLUME_PROTECTION, built_in_node, remover};
+use trierarch_api::{Object, Snapshot};
+
+use super::attach;
+use super::claim::BY_CONTROLLER;
+use crate::action::{Action, Plan, Report, StatusWrite};
+use crate::events::seconds;
+use crate::resources::NODES;
+
+pub(super) fn plan(volume: &Object, view: &dyn Snapshot, now: Timestamp) -> Plan {
+    let value = volume.value();
+    let (spec, annotations, reference) = (&value["spec"], &value["metadata"]["annotations"], &value["spec"]["claimRef"]);
+    let claim = view.get(&CLAIMS, word(reference, "namespace"), word(reference, "name")).filter(|claim| reference["uid"] == claim.uid.0);
+    let is_passed_over = claim.as_ref().is_some_and(|claim| !["", &volume.name].contains(&word(&claim.value()["spec"], "volumeName")));
+    let phase = match &claim {
+        _ if is_passed_over && has(annotations, BY_CONTROLLER) => {
+            return Action::merge(volume, json!({"metadata": {"annotations": {BY_CONTROLLER: null}}, "spec": {"claimRef": null}})).into();
+        }
+        _ if !has(reference, "uid") => "Available",
+        Some(_) if !is_passed_over => "Bound",
+        _ => "Released",
+    };
+    let mut plan = Plan::from(attach::actions(volume, claim.as_deref().filter(|_| phase == "Bound"), view));
+    if value["status"]["phase"] != phase {
+        plan.status =
+            StatusWrite::with(volume, json!({"phase": phase, "lastPhaseTransitionTime": seconds(now), "reason": null, "message": null}));
+        if phase == "Released" && spec["persistentVolumeReclaimPolicy"] != "Retain" && !has(annotations, "pv.kubernetes.io/provisioned-by")
+        {
+            plan.actions.push(Action::Record(Report::warning(
+                volume,
+                "VolumeFailedDelete",
+                "no provisioner made this volume, so its data stays".to_owned(),
+            )));
+        }
+    } else if phase == "Bound" || remover(&value).is_some_and(|node| view.get(&NODES, "", node).is_some()) {
+        // in use, or its agent has not removed the data yet
+    } else if volume.deletion_timestamp.is_some() {
+        plan.actions
+            .extend(volume.finalizers.iter().find(|own| *own == VOLUME_PROTECTION).map(|own| Action::remove_finalizer(volume, own)));
+    } else if remover(&value).is_some() || (built_in_node(&value).is_some() && value["status"]["reason"] == DATA_REMOVED) {
+        plan.actions.push(Action::delete(volume));
+    }
+    plan
+}
