@@ -129,6 +129,10 @@ enum Verb {
     Supervise(verbs::supervise::Args),
     #[command(hide = true)]
     NodeInit(verbs::node_init::Args),
+    #[command(hide = true)]
+    NodeIngress { directory: std::path::PathBuf },
+    #[command(hide = true)]
+    NodeFence { directory: std::path::PathBuf },
 }
 
 impl Verb {
@@ -136,7 +140,7 @@ impl Verb {
     fn default_log(&self) -> &'static str {
         match self {
             // a peer that is away would be told of at every heartbeat; a client that ends its watch is no fault
-            Self::Server(_) | Self::Agent(_) | Self::Supervise(_) | Self::NodeInit(_) => {
+            Self::Server(_) | Self::Agent(_) | Self::Supervise(_) | Self::NodeInit(_) | Self::NodeIngress { .. } => {
                 "info,openraft=warn,openraft::core::heartbeat=error,actix_server=warn,actix_http=error,h2=warn"
             }
             // what a kernel lacks is told by the parts that run all the time, not by every command again
@@ -232,6 +236,8 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         }
         Verb::Supervise(args) => verbs::supervise::run(&args),
         Verb::NodeInit(args) => verbs::node_init::run(&args),
+        Verb::NodeIngress { directory } => Ok(trierarch_ingress::run(&directory, || println!())?),
+        Verb::NodeFence { directory } => Ok(trierarch_agent::fence::Fence(directory).watch()?),
     }
 }
 

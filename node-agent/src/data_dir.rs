@@ -8,7 +8,7 @@ use trierarch_runtime::private;
 use crate::run::AgentError;
 
 /// Directories with contents. Each is closed by itself, as the one above them may have to stay open.
-const FOLDERS: [&str; 7] = ["pki", "pods", "containers", "logs", "memory", "runtime", "network"];
+const FOLDERS: [&str; 9] = ["pki", "pods", "containers", "logs", "memory", "runtime", "network", "volumes", "kubelet"];
 /// What else is ours there: others make and close it.
 const MORE: [&str; 4] = ["images", "machine.json", "machine.pid", "seccomp"];
 

@@ -9,6 +9,7 @@ use trierarch_client::{Client, Error};
 
 use crate::clock;
 use crate::config::AgentConfig;
+use crate::fence::{self, Fence};
 use crate::pings::Pings;
 
 /// How long one renewal may take: longer, and the next one is better.
@@ -33,7 +34,8 @@ impl LeaseThread {
         let client = config.client.with_own_connections(RENEWAL_TIMEOUT).map_err(std::io::Error::other)?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (stop, stopped) = oneshot::channel();
-        let lease = Lease { client, name: config.node_name.clone(), heartbeat: config.heartbeat, pings };
+        let lease =
+            Lease { client, name: config.node_name.clone(), heartbeat: config.heartbeat, pings, fence: Fence::of(&config.data_dir) };
         let work = move || {
             crate::threads::raise_priority();
             runtime.block_on(async {
@@ -54,6 +56,7 @@ struct Lease {
     name: String,
     heartbeat: Duration,
     pings: Pings,
+    fence: Fence,
 }
 
 impl Lease {
@@ -73,7 +76,13 @@ impl Lease {
             let rules = *applied.borrow_and_update();
             is_pinged = *leaders.borrow_and_update() > 0;
             let interval = if is_pinged { ping::INTERVAL * ping::PER_RENEWAL } else { self.heartbeat };
+            let began = fence::uptime();
             let renewed = self.renew(known.take(), rules, interval).await;
+            if renewed.is_ok()
+                && let Err(error) = self.fence.renewed(began)
+            {
+                tracing::error!(node = self.name, %error, "Could not note the lease for fenced pods");
+            }
             // one failure may be that of a master which has just gone
             let failed_before = std::mem::replace(&mut failed, renewed.is_err());
             self.pings.is_cut_off.store(failed && failed_before, std::sync::atomic::Ordering::Relaxed);

@@ -8,17 +8,23 @@
 //! (who does it), then [`mod@run`] (how the parts start).
 
 pub mod bootstrap;
+mod changes;
 pub mod clock;
+mod companion;
 pub mod config;
 mod data_dir;
 pub mod feeders;
+pub mod fence;
+mod ingress;
 pub mod kubelet;
 pub mod lease;
 mod masters;
 mod name;
+mod network_policy;
 pub mod node_status;
 mod pings;
 pub mod run;
+mod storage;
 pub mod streaming;
 pub mod threads;
 

@@ -26,7 +26,7 @@ use crate::kubelet::pull_token::PullToken;
 use crate::kubelet::{resource_watch, sweep, volumes};
 use crate::lease::LeaseThread;
 use crate::pings::Pings;
-use crate::{data_dir, feeders, masters, name, node_status};
+use crate::{data_dir, feeders, ingress, masters, name, network_policy, node_status, storage};
 
 /// Why the agent could not run. Errors of single pods never end it.
 #[derive(Debug, thiserror::Error)]
@@ -128,12 +128,18 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
             watched: Watched::default(),
             turns: tokio::sync::Semaphore::new(turns()),
             node_resolver: Arc::new(ResolvFile::new(&config.resolv_conf)),
+            enforcement: Default::default(),
+            plugins: Default::default(),
+            volume_usage: Default::default(),
         });
 
         let listener = crate::streaming::server::bind(&config).await?;
         let tasks = vec![
             Task::spawn(node(Arc::clone(&context), network_up, listener.pings.clone())),
             Task::spawn(crate::streaming::server::serve(Arc::clone(&context), pods.clone(), listener)),
+            Task::spawn(network_policy::keep(Arc::clone(&context), pods.clone())),
+            Task::spawn(storage::built_in::keep(Arc::clone(&context))),
+            Task::spawn(storage::csi::keep(Arc::clone(&context))),
             Task::spawn(masters::follow(config.client.clone(), context.slices.clone(), config.data_dir.join("pki"))),
         ];
         Ok((start_kubelet(context, pods), tasks))
@@ -266,7 +272,7 @@ async fn open_network(context: &Context, pod_cidr: trierarch_network::Cidr) -> R
     Ok(Arc::new(network))
 }
 
-/// Keeps rules and names in line with Services and their endpoints. Tells which revision of EndpointSlices the rules follow when a stopping pod
+/// Keeps rules, names and Ingresses in line with Services and their endpoints. Tells which revision of EndpointSlices the rules follow when a stopping pod
 /// may wait for that.
 async fn service_rules(context: Arc<Context>, applications: watch::Sender<Option<u64>>) {
     let (config, slices) = (&context.config, &context.slices);
@@ -282,6 +288,7 @@ async fn service_rules(context: Arc<Context>, applications: watch::Sender<Option
         ..DnsConfig::default()
     };
     let mut dns = None;
+    let mut ingresses = ingress::Feeder::new(Arc::clone(&context));
     let rules = ServiceRules::new(ServiceRulesConfig {
         node_ips: vec![config.node_ip],
         cluster_cidr: config.cluster_cidr,
@@ -301,7 +308,7 @@ async fn service_rules(context: Arc<Context>, applications: watch::Sender<Option
             }
             changed
         });
-        let applied = rules.apply(&snapshot).await;
+        let (applied, ()) = tokio::join!(rules.apply(&snapshot), ingresses.apply(&snapshot));
         if let Err(error) = &applied {
             tracing::warn!(%error, "Could not apply the rules of Services");
         } else if applications.borrow().is_none() || feeders::somebody_leaves(&slices.objects()) {
@@ -317,6 +324,7 @@ async fn service_rules(context: Arc<Context>, applications: watch::Sender<Option
         tokio::select! {
             changed = service_changes.changed() => if changed.is_err() { return },
             changed = slice_changes.changed() => if changed.is_err() { return },
+            () = ingresses.changed() => {}
             // What failed is tried again.
             () = tokio::time::sleep(std::time::Duration::from_secs(1)), if failed => {}
         }

@@ -208,6 +208,9 @@ impl Supervisor {
             self.start_node(host)?;
         }
         self.listen()?;
+        if !topology.nodes.is_empty() {
+            self.outside.spawn(super::localhost::keep(topology.clone()));
+        }
         let authority = std::fs::read_to_string(topology.data_dir.join("authority.pem")).context("cannot read the cluster's authority")?;
         let tls = trierarch_client::tls::config(&authority, None)?;
         let masters: Vec<_> = topology.masters.iter().map(|host| (host.address, API_PORT).into()).collect();

@@ -13,7 +13,7 @@ use crate::verbs::down;
 const END_TIMEOUT: Duration = Duration::from_secs(30);
 /// What each role keeps in its directory. Anything else there is the user's.
 const OF_SERVER: &[&str] = &["store", "member.json", KUBECONFIG, trierarch_controlplane::backups::FAILURE];
-const OF_AGENT: &[&str] = &["runtime", "containers", "pods", "logs", "memory", "network"];
+const OF_AGENT: &[&str] = &["runtime", "containers", "pods", "logs", "memory", "network", "kubelet"];
 
 /// Ends its process, for good.
 ///
@@ -53,6 +53,7 @@ pub fn wipe(part: &Part) -> anyhow::Result<()> {
         }
         down::remove(&path)?;
     }
+    let _the_data_of_claims_stays = std::fs::remove_dir(directory.join("volumes"));
     crate::data_dir::release(directory)?;
     [PID, RECORD].iter().try_for_each(|name| down::remove(&directory.join(name)))?;
     let _others_use_it_too = std::fs::remove_dir(directory);

@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::{Value, json};
+use trierarch_api::Reason;
+use trierarch_api::json::items;
 use trierarch_client::{Client, Config, PatchKind, Request};
 use trierarch_controlplane::join::load_membership;
 use trierarch_raft::{MemberRole, Status};
@@ -18,7 +20,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 A master gives up its vote, a node's pods are evicted. Then the services end, and their store, keys, containers, volumes, images, links, rules
-and cgroups are removed. The program stays, and so do the files of hostPath volumes.")]
+and cgroups are removed. The program stays, and so do the files of hostPath volumes and of claims.")]
 pub struct Args {
     /// Where this machine's master and node are kept
     #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
@@ -59,6 +61,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         remove::stop(node).await?;
         remove::wipe(node)?;
         println!("Node {} has left: its containers, volumes, images, keys and network are removed.", node.name);
+        if let Some(kept) = Some(node.data_dir.join("volumes")).filter(|kept| kept.exists()) {
+            println!("The data of claims stays in {}.", kept.display());
+        }
         // no node may delete its own Node, or it could shed labels and taints
         match admin {
             Some(admin) if admin.delete(&format!("/api/v1/nodes/{}", node.name), None).await.is_ok() => {}
@@ -110,12 +115,15 @@ async fn drain(node: &Part) -> anyhow::Result<()> {
 /// Returns how many pods the node still had.
 async fn evict_all(client: &Client, node: &str) -> anyhow::Result<usize> {
     let list: Value = client.get(&format!("/api/v1/pods?fieldSelector=spec.nodeName%3D{node}")).await?;
-    let pods = list["items"].as_array().map_or(&[][..], Vec::as_slice);
+    // a daemon would be made again at once
+    let is_daemon = |pod: &Value| items(&pod["metadata"], "ownerReferences").any(|owner| owner["kind"] == "DaemonSet");
+    let pods: Vec<&Value> = items(&list, "items").filter(|pod| !is_daemon(pod)).collect();
     for pod in pods.iter().map(|pod| &pod["metadata"]).filter(|pod| pod["deletionTimestamp"].is_null()) {
         let [namespace, name] = ["namespace", "name"].map(|field| pod[field].as_str().unwrap_or_default());
         let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"namespace": namespace, "name": name}});
         if let Err(error) = client.create::<Value>(&format!("/api/v1/namespaces/{namespace}/pods/{name}/eviction"), &eviction).await
-            && !error.is_not_found()
+            // its disruption budget may allow it later
+            && !matches!(error.reason(), Some(Reason::NotFound | Reason::TooManyRequests))
         {
             return Err(error).with_context(|| format!("cannot evict {namespace}/{name}"));
         }

@@ -20,6 +20,7 @@ pub mod firewall;
 pub mod ipam;
 pub mod plan;
 mod pod_rules;
+pub mod policy;
 pub mod remove;
 
 pub mod dns;

@@ -11,7 +11,10 @@ use crate::{Cidr, PodNetworkError, apply, link::Links, netlink::NetlinkError, nf
 /// The first thing that stays.
 pub fn node(cluster_cidr: Cidr, cluster_dns: Ipv4Addr) -> Result<(), PodNetworkError> {
     links(cluster_cidr, cluster_dns).map_err(PodNetworkError::NodeLinks)?;
-    [pod_rules::TABLE, services::text::TABLE].into_iter().try_for_each(nft::remove_table).map_err(PodNetworkError::Rules)
+    [pod_rules::TABLE, crate::policy::TABLE, services::text::TABLE]
+        .into_iter()
+        .try_for_each(nft::remove_table)
+        .map_err(PodNetworkError::Rules)
 }
 
 fn links(cluster_cidr: Cidr, cluster_dns: Ipv4Addr) -> Result<(), NetlinkError> {

@@ -28,6 +28,7 @@ pub mod private;
 pub mod probe;
 #[path = "../shim/protocol.rs"]
 mod protocol;
+pub mod quota;
 mod records;
 pub mod resolve;
 mod runtime;

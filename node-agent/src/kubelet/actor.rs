@@ -60,6 +60,8 @@ impl Kubelet {
                     let over = matches!(pod.status.as_ref().and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed"));
                     match record {
                         Some(record) => self.begin(uid, Arc::clone(pod), false, record, ctx),
+                        // Only a finalizer keeps it.
+                        None if over && pod.metadata.deletion_grace_period_seconds == Some(0) => {}
                         None if pod.metadata.deletion_timestamp.is_some() => {
                             self.begin(uid, Arc::clone(pod), false, PodRecord::default(), ctx);
                         }

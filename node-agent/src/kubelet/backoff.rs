@@ -17,6 +17,9 @@ pub struct Limits {
 /// Crashed containers and pulls: 10 s, doubling, at most 5 minutes.
 pub const KUBELET: Limits = Limits { first: SignedDuration::from_secs(10), most: SignedDuration::from_secs(300) };
 
+/// Volumes, sandboxes and containers that cannot be made: what they lack often comes within moments.
+pub(crate) const STUCK: Limits = Limits { first: SignedDuration::from_millis(500), most: SignedDuration::from_secs(32) };
+
 /// What is remembered of one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Wait {

@@ -252,9 +252,9 @@ fn volume_mount(mount: &VolumeMount, input: &Input<'_>, variables: &Variables<'_
         .get(&mount.name)
         .ok_or_else(|| ConfigError(format!("cannot find volume {:?} to mount into container {:?}", mount.name, input.container.name)))?;
     let path = sub_path(mount, variables)?;
-    // What comes from the API is not for containers to write.
-    let from_api = input.pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).any(|v| v.name == mount.name && volumes::from_api(v));
-    let read_only = match (mount.read_only == Some(true) || from_api, mount.recursive_read_only.as_deref()) {
+    let is_read_only =
+        input.pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).any(|v| v.name == mount.name && volumes::is_read_only(v));
+    let read_only = match (mount.read_only == Some(true) || is_read_only, mount.recursive_read_only.as_deref()) {
         (false, _) => ReadOnly::No,
         (true, Some("Enabled" | "IfPossible")) => ReadOnly::Recursive,
         (true, _) => ReadOnly::Yes,

@@ -55,6 +55,9 @@ pub struct Context {
     pub turns: Semaphore,
     /// Where the node resolves names.
     pub node_resolver: Arc<trierarch_network::resolv::ResolvFile>,
+    pub(crate) enforcement: crate::network_policy::Enforcement,
+    pub(crate) plugins: crate::storage::csi::Plugins,
+    pub(crate) volume_usage: Mutex<crate::storage::built_in::Usage>,
 }
 
 impl Context {

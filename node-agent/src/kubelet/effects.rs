@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod, Secret};
+use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use trierarch_network::apply::HostPort;
 use trierarch_network::resolv::{DnsOverrides, DnsPolicy, PodDns, resolv_conf};
 use trierarch_network::{NetnsRef, PodAttachment, PodNetworkError, Protocol};
@@ -26,6 +26,8 @@ use super::pod_actions::find_container;
 use super::probe::Outcome as Probed;
 use super::volumes::payload::PayloadInput;
 use super::{resources, runs, volumes};
+use crate::fence::{self, Fence};
+use crate::storage;
 use crate::{clock, threads};
 
 /// Most processes of a pod.
@@ -80,6 +82,10 @@ pub enum EffectError {
     RemoveSandbox(trierarch_runtime::Error),
     #[error(transparent)]
     TearDownVolumes(io::Error),
+    #[error("cannot give the pod's volumes back: {0:#}")]
+    ReleaseVolumes(anyhow::Error),
+    #[error("its network policies are not in force yet")]
+    PoliciesNotReady,
     #[error("cannot remove {path}: {source}")]
     RemoveDir { path: PathBuf, source: io::Error },
 }
@@ -115,6 +121,10 @@ pub async fn set_up_volumes(context: &Arc<Context>, pod: &Arc<Pod>, old: Arc<Pod
     let ((), renewed) = futures::future::join(sources.ready(context), sources.renew_tokens(context, pod)).await;
     if let Err(error) = renewed {
         return Err(vec![format!("MountVolume.SetUp failed for volume \"kube-api-access\" : {error}")]);
+    }
+    let problems = storage::set_up(context, pod, &|| sources.sources(context, pod).pull_secrets(pod)).await;
+    if !problems.is_empty() {
+        return Err(problems);
     }
     write_volumes(context, pod, &sources, true).await.map(|_| sources)
 }
@@ -194,11 +204,12 @@ async fn attach(context: &Context, pod: &Pod, id: &str, netns: Option<PathBuf>) 
     .ok_or(EffectError::NetworkNotReady)?;
     let netns = netns.ok_or(EffectError::NoNetworkNamespace)?;
     let attachment = PodAttachment { id: id.to_owned(), netns: NetnsRef::Path(netns), host_ports: host_ports(pod) };
-    network
-        .attach(&attachment)
-        .await
-        .map(|address| address.ip.to_string())
-        .map_err(|source| EffectError::AttachNetwork { sandbox: id.to_owned(), source })
+    let address = network.attach(&attachment).await.map_err(|source| EffectError::AttachNetwork { sandbox: id.to_owned(), source })?;
+    if !context.enforcement.settled().await {
+        network.detach(id).await.map_err(EffectError::DetachNetwork)?;
+        return Err(EffectError::PoliciesNotReady);
+    }
+    Ok(address.ip.to_string())
 }
 
 fn host_ports(pod: &Pod) -> Vec<HostPort> {
@@ -283,8 +294,7 @@ pub async fn start_container(
         return Started::No(waiting("CreateContainerConfigError", "the container is not in the spec", RETRY));
     };
     let values = sources.sources(context, pod);
-    let pull_secrets: Vec<Secret> =
-        pod.spec.iter().flat_map(|s| s.image_pull_secrets.iter().flatten()).filter_map(|r| values.secrets.get(&r.name).cloned()).collect();
+    let pull_secrets = values.pull_secrets(pod);
     // A pull may take long and a deletion must not wait for it; what comes after is quick and finishes.
     let image = tokio::select! {
         image = context.images.ensure(pod, &container, &pull_secrets) => image,
@@ -294,6 +304,12 @@ pub async fn start_container(
         Ok(image) => image,
         Err(waiting) => return Started::No(waiting),
     };
+    let can_move = context.nodes.objects().len() > 1 && storage::Notes::of(context, pod).volumes.values().all(|note| !note.is_local);
+    if fence::applies(pod, can_move)
+        && let Err(error) = Fence::of(&context.config.data_dir).admit(context.client(), pod).await
+    {
+        return Started::No(waiting("ContainerCreating", format!("the pod might run elsewhere: {error}"), RETRY));
+    }
     let turn = context.turns.acquire().await;
     let made = {
         let (context, pod, container, sandbox) = (Arc::clone(context), Arc::clone(pod), container.clone(), sandbox.clone());
@@ -371,8 +387,9 @@ fn make(context: &Context, pod: &Pod, container: &Container, making: &Making<'_>
     let create_error = |message: String| waiting("CreateContainerError", message, RETRY);
     let pod_uid = uid(pod);
     let dirs = context.volume_dirs(&pod_uid);
-    let paths: BTreeMap<String, PathBuf> =
+    let mut paths: BTreeMap<String, PathBuf> =
         pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).map(|v| (v.name.clone(), dirs.path(v))).collect();
+    paths.extend(storage::Notes::of(context, pod).volumes.into_iter().map(|(name, note)| (name, note.path)));
     let facts = context.facts(sandbox.ips.clone());
     let read_file = |volume: &str, path: &str| {
         let base = paths.get(volume).ok_or_else(|| EnvFileError::FindVolume { volume: volume.to_owned() })?;
@@ -473,6 +490,7 @@ fn make(context: &Context, pod: &Pod, container: &Container, making: &Making<'_>
     Ok(Attempt {
         id,
         image_id: image.image_id(),
+        asked_image: container.image.clone(),
         image: shown_image(container, image),
         sandbox_id: sandbox.id.clone(),
         user: Some(user),
@@ -699,6 +717,7 @@ pub async fn clean_up(context: &Arc<Context>, pod: &Arc<Pod>) -> Result<(), Effe
             network.detach(&address.id).await.map_err(EffectError::DetachNetwork)?;
         }
     }
+    storage::release(&context, &pod).await.map_err(EffectError::ReleaseVolumes)?;
     let holder = Arc::clone(&context);
     let _turn = holder.turns.acquire().await;
     blocking(move || {
@@ -712,6 +731,7 @@ pub async fn clean_up(context: &Arc<Context>, pod: &Arc<Pod>) -> Result<(), Effe
             remove_dir(&writable)?;
             context.images.store().unpin(&context.config.node_name, &id).map_err(EffectError::UnpinImage)?;
         }
+        Fence::of(&context.config.data_dir).release(&uid(&pod));
         volumes::tear_down(&context.volume_dirs(&uid(&pod))).map_err(EffectError::TearDownVolumes)?;
         remove_dir(&context.log_dir(&pod))?;
         remove_dir(&context.pod_dir(&uid(&pod)))

@@ -65,6 +65,12 @@ impl Recorder {
         self.record(object, "default".to_owned(), warning, reason, message.into());
     }
 
+    /// A warning about what an `ObjectReference` names.
+    pub(crate) fn warn(&self, about: Value, reason: &str, message: String) {
+        let namespace = about["namespace"].as_str().unwrap_or("default").to_owned();
+        self.record(about, namespace, true, reason, message);
+    }
+
     fn record(&self, mut object: Value, namespace: String, warning: bool, reason: &str, mut message: String) {
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
         if let Some(map) = object.as_object_mut() {

@@ -75,6 +75,8 @@ pub struct Attempt {
     pub image_id: String,
     /// `status.image`: the name under which the image was found.
     pub image: String,
+    /// The image as the spec named it then; unknown for a run of the first version.
+    pub asked_image: Option<String>,
     /// The sandbox it lives in.
     pub sandbox_id: String,
     /// When its process began; `None` while only created.

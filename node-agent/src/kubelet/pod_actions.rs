@@ -309,11 +309,14 @@ fn keep(spec: &PodSpec, container: &Container, input: &Input<'_>, plan: &mut Pla
                 return;
             }
             let changed = resized(container, attempt.resources.as_ref());
-            if changed.iter().any(|name| resize_restarts(container, name)) {
+            let has_other_image = attempt.asked_image.is_some() && attempt.asked_image != container.image;
+            let is_replaced = has_other_image && (is_sidecar(container) || restarts(spec, container, 0));
+            if is_replaced || changed.iter().any(|name| resize_restarts(container, name)) {
+                let why = if is_replaced { "definition changed, will be restarted" } else { "resize requires restart" };
                 plan.actions.push(Action::KillContainer {
                     name: container.name.clone(),
                     id: attempt.id.clone(),
-                    message: format!("Container {} resize requires restart", container.name),
+                    message: format!("Container {} {why}", container.name),
                     grace_seconds: spec.termination_grace_period_seconds.unwrap_or(30).max(0),
                 });
             } else if !changed.is_empty() {

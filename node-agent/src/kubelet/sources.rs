@@ -25,6 +25,10 @@ pub struct Sources {
 }
 
 impl Sources {
+    pub(crate) fn pull_secrets(&self, pod: &Pod) -> Vec<Secret> {
+        pod.spec.iter().flat_map(|s| s.image_pull_secrets.iter().flatten()).filter_map(|r| self.secrets.get(&r.name).cloned()).collect()
+    }
+
     /// The bytes of a ConfigMap's keys, text and binary.
     pub fn config_map_data(&self, name: &str) -> Option<BTreeMap<String, Vec<u8>>> {
         self.config_maps.get(name).map(|map| {

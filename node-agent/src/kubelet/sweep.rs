@@ -22,7 +22,7 @@ pub fn sweep(containers: &Path, store: &Store, owner: &str, known: &BTreeSet<Str
         }
     }
     let pins = store.pins().unwrap_or_default();
-    for pin in pins.iter().filter(|pin| pin.owner == owner && !known.contains(&pin.id)) {
+    for pin in pins.iter().filter(|pin| pin.owner == owner && !known.contains(&pin.id) && !pin.id.starts_with(crate::storage::PIN_PREFIX)) {
         if let Err(error) = store.unpin(owner, &pin.id) {
             tracing::warn!(container = pin.id, error = trierarch_images::chain(&error), "Could not take back a pin");
         }

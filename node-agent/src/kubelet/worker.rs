@@ -13,7 +13,7 @@ use trierarch_api::departure;
 use trierarch_client::PatchKind;
 use trierarch_runtime::SandboxState;
 
-use super::backoff::{Backoff, KUBELET};
+use super::backoff::{Backoff, KUBELET, STUCK};
 use super::context::{Context, PodSources};
 use super::effects::{self, Started};
 use super::messages::{EffectResult, WorkerEvent, WorkerFinished};
@@ -42,6 +42,8 @@ pub struct PodWorker {
     saved: PodRecord,
     live: Live,
     backoff: Backoff<String>,
+    /// By container; the empty name stands for volumes and sandbox.
+    stuck: Backoff<String>,
     sources: Arc<PodSources>,
     watching: Vec<Task>,
     probes: HashMap<String, Vec<(ProbeKind, Task)>>,
@@ -71,6 +73,7 @@ impl PodWorker {
             record,
             live: Live::default(),
             backoff: Backoff::new(KUBELET),
+            stuck: Backoff::new(STUCK),
             sources: Arc::default(),
             watching: Vec::new(),
             probes: HashMap::new(),
@@ -190,10 +193,21 @@ impl PodWorker {
                 self.run(ctx, key, async move { EffectResult::Resized(effects::resize(&context, &pod, &name, &id, &sandbox).await) });
             }
             Action::StopSandbox { id } => {
-                self.run(ctx, key, async move { EffectResult::SandboxStopped(effects::stop_sandbox(&context, &id).await) });
+                // an ended pod may stay for long, and another one want its volumes
+                let is_over = self.is_complete() || self.record.failure.is_some();
+                self.run(ctx, key, async move {
+                    EffectResult::SandboxStopped(match effects::stop_sandbox(&context, &id).await {
+                        Ok(()) if is_over => crate::storage::release(&context, &pod).await.map_err(effects::EffectError::ReleaseVolumes),
+                        stopped => stopped,
+                    })
+                });
             }
             Action::CleanUp => self.run(ctx, key, async move { EffectResult::CleanedUp(effects::clean_up(&context, &pod).await) }),
-            Action::DeleteObject => self.run(ctx, key, async move { EffectResult::Deleted(delete(&context, &pod).await) }),
+            Action::DeleteObject => {
+                // who holds a finalizer, as a job does, waits to hear how the pod has ended
+                let last = pod.metadata.finalizers.is_some().then(|| self.status(clock::now()));
+                self.run(ctx, key, async move { EffectResult::Deleted(delete(&context, &pod, last).await) });
+            }
             Action::Fail(_) => {}
         }
     }
@@ -219,12 +233,12 @@ impl PodWorker {
                 for problem in problems {
                     self.context.events.pod(&self.pod, None, true, "FailedMount", problem);
                 }
-                self.live.blocked_until = Some(now + RETRY);
+                self.live.blocked_until = Some(self.stuck.failed(String::new(), now));
             }
             EffectResult::Sandbox(Ok(sandbox)) => self.record.sandbox = Some(sandbox),
             EffectResult::Sandbox(Err(error)) => {
                 self.context.events.pod(&self.pod, None, true, "FailedCreatePodSandBox", format!("Failed to create pod sandbox: {error}"));
-                self.live.blocked_until = Some(now + RETRY);
+                self.live.blocked_until = Some(self.stuck.failed(String::new(), now));
             }
             EffectResult::Start(started) => {
                 if let EffectKey::Start(name) = &key {
@@ -256,6 +270,7 @@ impl PodWorker {
             }
             EffectResult::CleanedUp(Ok(())) => {
                 self.live.cleaned = true;
+                self.live.blocked_until = None;
                 self.saved = self.record.clone();
             }
             EffectResult::SandboxStopped(Err(error)) | EffectResult::CleanedUp(Err(error)) => {
@@ -297,6 +312,9 @@ impl PodWorker {
                 self.ended(name);
             }
             Started::No(mut waiting) => {
+                if waiting.reason.starts_with("CreateContainer") {
+                    waiting.retry_at = Some(self.stuck.failed(name.to_owned(), clock::now()));
+                }
                 // A pull that failed shows its error first and the waiting afterwards.
                 let before = self.live.waiting.get(name).map(|w| w.reason.clone());
                 if waiting.reason == "ErrImagePull" && matches!(before.as_deref(), Some("ErrImagePull" | "ImagePullBackOff")) {
@@ -455,6 +473,16 @@ impl PodWorker {
         }
     }
 
+    fn status(&self, now: Timestamp) -> PodStatus {
+        pod_status::compute(&pod_status::Input {
+            pod: &self.pod,
+            record: &self.record,
+            live: &self.live,
+            host_ips: &self.context.host_ips(),
+            now,
+        })
+    }
+
     /// Sends the status if the API server has another one.
     fn report(&mut self, ctx: &mut ActorContext<Self>, now: Timestamp) {
         if self.vanished
@@ -465,9 +493,7 @@ impl PodWorker {
             return;
         }
         self.status_retry_at = None;
-        let host_ips = self.context.host_ips();
-        let status =
-            pod_status::compute(&pod_status::Input { pod: &self.pod, record: &self.record, live: &self.live, host_ips: &host_ips, now });
+        let status = self.status(now);
         let old = serde_json::to_value(self.pod.status.clone().unwrap_or_default()).unwrap_or_default();
         let new = serde_json::to_value(&status).unwrap_or_default();
         let Some(patch) = status_patch(&old, &new) else {
@@ -606,7 +632,8 @@ impl PodWorker {
     fn adopt(&mut self, ctx: &mut ActorContext<Self>) {
         self.look_at_runtime();
         self.end_strays(ctx);
-        self.record.volumes_ready &= volumes::present(&self.context.volume_dirs(&self.uid()), &self.pod);
+        self.record.volumes_ready &=
+            volumes::present(&self.context.volume_dirs(&self.uid()), &self.pod) && crate::storage::present(&self.context, &self.pod);
         let reported: BTreeMap<String, (bool, bool)> = self
             .pod
             .status
@@ -666,7 +693,14 @@ impl Handler<WorkerEvent> for PodWorker {
                     let _ = cancel.send(());
                 }
             }
-            WorkerEvent::SourcesChanged => self.renew(ctx),
+            WorkerEvent::SourcesChanged => {
+                self.live
+                    .waiting
+                    .values_mut()
+                    .filter(|waiting| waiting.reason == "CreateContainerConfigError")
+                    .for_each(|waiting| waiting.retry_at = None);
+                self.renew(ctx);
+            }
             WorkerEvent::RuntimeChanged => self.look_at_runtime(),
             WorkerEvent::Probed { container, id, kind, success } => self.probed(&container, &id, kind, success, ctx),
             WorkerEvent::Evicted(failure) if self.record.failure.is_none() && !self.is_complete() => self.fail(failure),
@@ -684,11 +718,18 @@ impl Handler<WorkerEvent> for PodWorker {
 }
 
 /// Deletes the object for good, if it is still the same one.
-async fn delete(context: &Context, pod: &Pod) -> Result<(), trierarch_client::Error> {
+async fn delete(context: &Context, pod: &Pod, last: Option<PodStatus>) -> Result<(), trierarch_client::Error> {
     let meta = &pod.metadata;
     let path =
         format!("/api/v1/namespaces/{}/pods/{}", meta.namespace.as_deref().unwrap_or_default(), meta.name.as_deref().unwrap_or_default());
     let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "gracePeriodSeconds": 0, "preconditions": {"uid": meta.uid}});
+    if let Some(status) = last.and_then(|last| status_patch(&json!(pod.status), &json!(last))) {
+        let patch = json!({"metadata": {"uid": meta.uid}, "status": status});
+        match context.client().patch::<Value>(&format!("{path}/status"), PatchKind::Strategic, &patch).await {
+            Err(error) if !error.is_not_found() && !error.is_conflict() => return Err(error),
+            _ => {}
+        }
+    }
     match context.client().delete(&path, Some(&options)).await {
         Ok(_) => Ok(()),
         // Gone already, or replaced by another pod of the same name.

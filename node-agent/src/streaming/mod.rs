@@ -3,7 +3,10 @@
 pub mod channels;
 pub mod dial;
 pub mod logs;
+mod rates;
 pub mod remote;
+mod scrapers;
+mod series;
 pub mod server;
 pub mod spdy;
 pub mod spdy_session;

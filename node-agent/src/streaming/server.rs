@@ -1,4 +1,4 @@
-//! The streaming port: TLS with client certificates, then the kubelet's paths. Only the cluster's API servers come in.
+//! The streaming port: TLS with client certificates, then the kubelet's paths. The cluster's API servers come in; with a token, metrics can be read.
 
 use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt;
@@ -26,7 +26,9 @@ use trierarch_client::Reflector;
 use trierarch_runtime::{ContainerState, ContainerStatus};
 
 use super::logs::{self, LogOptions};
+use super::rates::{Rates, WINDOW_MIN};
 use super::remote::{self, Wanted};
+use super::scrapers::Scrapers;
 use super::{channels, spdy_session, websocket};
 use crate::clock;
 use crate::config::AgentConfig;
@@ -65,8 +67,10 @@ pub async fn bind(config: &AgentConfig) -> Result<Listener, AgentError> {
     for certificate in CertificateDer::pem_slice_iter(&config.cluster_ca_pem).flatten() {
         roots.add(certificate).map_err(AgentError::Tls)?;
     }
-    let verifier =
-        WebPkiClientVerifier::builder(Arc::new(roots)).build().map_err(|e| AgentError::Tls(rustls::Error::General(e.to_string())))?;
+    let verifier = WebPkiClientVerifier::builder(Arc::new(roots))
+        .allow_unauthenticated()
+        .build()
+        .map_err(|e| AgentError::Tls(rustls::Error::General(e.to_string())))?;
     let mut tls = rustls::ServerConfig::builder().with_client_cert_verifier(verifier).with_cert_resolver(Arc::clone(&config.serving));
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     let address = config.streaming_address;
@@ -78,11 +82,14 @@ struct Server {
     context: Arc<Context>,
     pods: Reflector<Pod>,
     pings: Pings,
+    scrapers: Scrapers,
+    rates: parking_lot::Mutex<Rates>,
 }
 
 /// Serves for ever.
 pub async fn serve(context: Arc<Context>, pods: Reflector<Pod>, listener: Listener) {
-    let server = Arc::new(Server { context, pods, pings: listener.pings });
+    let server =
+        Arc::new(Server { context, pods, pings: listener.pings, scrapers: Scrapers::default(), rates: parking_lot::Mutex::default() });
     let strangers = Arc::new(Semaphore::new(STRANGERS_MAX));
     loop {
         let Ok(stranger) = Arc::clone(&strangers).acquire_owned().await else { return };
@@ -103,12 +110,19 @@ pub async fn serve(context: Arc<Context>, pods: Reflector<Pod>, listener: Listen
                 Ok(Err(error)) => return tracing::debug!(%from, %error, "Refused a connection"),
                 Err(_) => return,
             };
-            drop(stranger);
+            let has_certificate = stream.get_ref().1.peer_certificates().is_some();
+            let _stranger = Some(stranger).filter(|_| !has_certificate);
             let allowed = stream.get_ref().1.peer_certificates().and_then(|c| c.first()).is_some_and(|c| is_master(c));
             let service = hyper::service::service_fn(move |request| {
                 let server = Arc::clone(&server);
                 async move {
-                    let answer = if allowed { server.answer(request).await } else { text(StatusCode::FORBIDDEN, "Forbidden") };
+                    let answer = if allowed {
+                        server.answer(request).await
+                    } else if has_certificate {
+                        text(StatusCode::FORBIDDEN, "Forbidden")
+                    } else {
+                        server.answer_scraper(request).await
+                    };
                     Ok::<_, Infallible>(answer)
                 }
             });
@@ -119,7 +133,9 @@ pub async fn serve(context: Arc<Context>, pods: Reflector<Pod>, listener: Listen
                 .keep_alive(allowed)
                 .serve_connection(TokioIo::new(stream), service)
                 .with_upgrades();
-            if let Err(error) = connection.await {
+            if !has_certificate {
+                let _in_time = tokio::time::timeout(HANDSHAKE_WITHIN, connection).await;
+            } else if let Err(error) = connection.await {
                 tracing::debug!(%from, %error, "Lost a streaming connection");
             }
         });
@@ -190,11 +206,14 @@ impl Server {
                 let items: Vec<_> = self.pods.objects().values().map(|p| serde_json::to_value(&**p).unwrap_or_default()).collect();
                 json_answer(&json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
             }
-            ["stats", "summary"] => super::stats::summary(&self.context, &self.pods)
-                .await
-                .map_or_else(|e| text(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()), |v| json_answer(&v)),
-            ["metrics"] => text(StatusCode::OK, super::stats::metrics(&self.context, &self.pods)),
-            ["metrics", "resource"] => match super::stats::summary(&self.context, &self.pods).await {
+            ["stats", "summary"] => {
+                self.summary_with_rates().await.map_or_else(|e| text(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()), |v| json_answer(&v))
+            }
+            ["metrics"] => {
+                text(StatusCode::OK, super::stats::metrics(&self.context, &self.pods) + &super::stats::volume_metrics(&self.context).await)
+            }
+            ["metrics", which @ ("resource" | "cadvisor")] => match super::stats::summary(&self.context, &self.pods).await {
+                Ok(summary) if *which == "cadvisor" => text(StatusCode::OK, super::series::cadvisor(&summary)),
                 Ok(summary) => text(StatusCode::OK, super::stats::resource_metrics(&summary)),
                 Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
             },
@@ -206,6 +225,24 @@ impl Server {
             }
             ["portForward", namespace, pod, ..] => self.forward(namespace, pod, request).await,
             _ => text(StatusCode::NOT_FOUND, "404 page not found\n"),
+        }
+    }
+
+    async fn answer_scraper(&self, request: Request<Incoming>) -> Response<Body> {
+        let (head, body) = request.into_parts();
+        match self.scrapers.admit(&self.context.config, &head).await {
+            Ok(()) => self.answer(Request::from_parts(head, body)).await,
+            Err(status) => text(status, status.canonical_reason().unwrap_or_default()),
+        }
+    }
+
+    async fn summary_with_rates(&self) -> Result<serde_json::Value, tokio::task::JoinError> {
+        loop {
+            let mut summary = super::stats::summary(&self.context, &self.pods).await?;
+            if self.rates.lock().add(&mut summary, clock::instant_now()) {
+                return Ok(summary);
+            }
+            tokio::time::sleep(WINDOW_MIN).await;
         }
     }
 

@@ -8,6 +8,7 @@ use tokio::task::JoinError;
 use trierarch_client::Reflector;
 use trierarch_runtime::{ContainerState, Stats};
 
+pub use super::series::resource_metrics;
 use crate::clock;
 use crate::kubelet::context::Context;
 use crate::node_status::read_machine;
@@ -17,6 +18,21 @@ fn usage(stats: &Stats, now: &str) -> (Value, Value) {
     let memory = json!({"time": now, "usageBytes": stats.memory_usage_bytes, "workingSetBytes": stats.memory_working_set_bytes,
         "rssBytes": stats.memory_rss_bytes, "pageFaults": stats.memory_page_faults, "majorPageFaults": stats.memory_major_page_faults});
     (cpu, memory)
+}
+
+/// `Spec:` proc_stat(5): hundredths of seconds, of which the fourth and fifth were idle.
+fn of_machine(machine: &crate::node_status::Machine) -> Stats {
+    let text = std::fs::read_to_string("/proc/stat").unwrap_or_default();
+    let busy: u64 = [1, 2, 3, 6, 7].into_iter().filter_map(|field| text.split_whitespace().nth(field)?.parse::<u64>().ok()).sum();
+    let memory = machine.memory_bytes.abs_diff(machine.memory_available_bytes);
+    Stats { cpu_usage_ns: busy * 10_000_000, memory_usage_bytes: memory, memory_working_set_bytes: memory, ..Stats::default() }
+}
+
+/// `Spec:` proc_net(5), `dev`.
+fn traffic(pid: &str) -> Option<Value> {
+    let text = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?;
+    let count = |field| text.split_once(" eth0:")?.1.split_whitespace().nth(field)?.parse::<u64>().ok();
+    Some(json!({"name": "eth0", "rxBytes": count(0)?, "txBytes": count(8)?}))
 }
 
 /// The kubelet's summary of resource use.
@@ -30,16 +46,13 @@ pub async fn summary(context: &Arc<Context>, pods: &Reflector<Pod>) -> Result<Va
         let machine = read_machine(&context.config.data_dir);
         let containers = context.runtime.list_containers();
         let mut list = Vec::new();
-        let mut total = Stats::default();
+        let sandboxes = context.runtime.list_sandboxes();
         for pod in objects.values() {
             let uid = pod.metadata.uid.clone().unwrap_or_default();
-            let Some(sandbox) = context.runtime.list_sandboxes().into_iter().find(|s| s.id.starts_with(&format!("{uid}."))) else {
+            let Some(sandbox) = sandboxes.iter().filter(|s| s.id.starts_with(&uid)).max_by_key(|s| s.created_at) else {
                 continue;
             };
             let Ok(stats) = context.runtime.sandbox_stats(&sandbox.id) else { continue };
-            total.cpu_usage_ns += stats.cpu_usage_ns;
-            total.memory_working_set_bytes += stats.memory_working_set_bytes;
-            total.memory_usage_bytes += stats.memory_usage_bytes;
             let (cpu, memory) = usage(&stats, &now);
             let parts: Vec<Value> = containers
                 .iter()
@@ -47,50 +60,29 @@ pub async fn summary(context: &Arc<Context>, pods: &Reflector<Pod>) -> Result<Va
                 .filter_map(|c| {
                     let (cpu, memory) = usage(&context.runtime.container_stats(&c.id).ok()?, &now);
                     let started = c.started_at.map(|t| clock::timestamp(t).to_string());
-                    Some(json!({"name": c.spec.name, "startTime": started, "cpu": cpu, "memory": memory}))
+                    let image = crate::kubelet::pod_actions::find_container(pod.spec.as_ref()?, &c.spec.name)?.image;
+                    Some(json!({"name": c.spec.name, "image": image, "startTime": started, "cpu": cpu, "memory": memory}))
                 })
                 .collect();
-            list.push(json!({"podRef": {"name": pod.metadata.name, "namespace": pod.metadata.namespace, "uid": uid},
+            let network = containers
+                .iter()
+                .filter(|c| c.sandbox_id == sandbox.id && c.state == ContainerState::Running)
+                .find_map(|c| traffic(&c.pid?.to_string()));
+            list.push(json!({"network": network, "podRef": {"name": pod.metadata.name, "namespace": pod.metadata.namespace, "uid": uid},
                 "startTime": clock::timestamp(sandbox.created_at).to_string(), "cpu": cpu, "memory": memory, "containers": parts}));
         }
+        // a node with a share of its machine answers for its pods only
+        let total = if context.config.cpu_millis.is_some() { context.runtime.stats() } else { of_machine(&machine) };
         let (cpu, memory) = usage(&total, &now);
         json!({
             "node": {"nodeName": context.config.node_name, "startTime": now, "cpu": cpu, "memory": memory,
+                "capacity": {"cpuMillis": context.config.cpu_millis.unwrap_or(machine.cpu_millis), "memoryBytes": context.memory_bytes()},
                 "fs": {"time": now, "availableBytes": machine.disk_free_bytes, "capacityBytes": machine.disk_bytes,
                     "usedBytes": machine.disk_bytes - machine.disk_free_bytes}},
             "pods": list,
         })
     })
     .await
-}
-
-/// `/metrics/resource` from a summary.
-pub fn resource_metrics(summary: &Value) -> String {
-    let mut out = String::from("# TYPE node_cpu_usage_seconds_total counter\n");
-    let seconds = |value: &Value| value.as_f64().unwrap_or(0.0) / 1e9;
-    out.push_str(&format!("node_cpu_usage_seconds_total {}\n", seconds(&summary["node"]["cpu"]["usageCoreNanoSeconds"])));
-    out.push_str(&format!(
-        "# TYPE node_memory_working_set_bytes gauge\nnode_memory_working_set_bytes {}\n",
-        summary["node"]["memory"]["workingSetBytes"]
-    ));
-    let (mut cpu, mut memory) = (String::new(), String::new());
-    for pod in summary["pods"].as_array().into_iter().flatten() {
-        let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        for container in pod["containers"].as_array().into_iter().flatten() {
-            let labels = format!(
-                "container={:?},namespace={:?},pod={:?}",
-                text(&container["name"]),
-                text(&pod["podRef"]["namespace"]),
-                text(&pod["podRef"]["name"])
-            );
-            cpu.push_str(&format!(
-                "container_cpu_usage_seconds_total{{{labels}}} {}\n",
-                seconds(&container["cpu"]["usageCoreNanoSeconds"])
-            ));
-            memory.push_str(&format!("container_memory_working_set_bytes{{{labels}}} {}\n", container["memory"]["workingSetBytes"]));
-        }
-    }
-    out + "# TYPE container_cpu_usage_seconds_total counter\n" + &cpu + "# TYPE container_memory_working_set_bytes gauge\n" + &memory
 }
 
 /// `/metrics`: the agent's own figures.
@@ -101,4 +93,19 @@ pub fn metrics(context: &Context, pods: &Reflector<Pod>) -> String {
         pods.objects().len(),
         context.config.node_name
     )
+}
+
+/// The rest of `/metrics`: how full the volumes of claims are.
+pub(super) async fn volume_metrics(context: &Context) -> String {
+    let mut usage = crate::storage::csi::usage(context).await;
+    usage.extend(context.volume_usage.lock().clone());
+    let mut volumes = String::new();
+    for (index, name) in ["used", "capacity", "available"].into_iter().enumerate() {
+        volumes += &format!("# TYPE kubelet_volume_stats_{name}_bytes gauge\n");
+        for ([namespace, claim], (used, claimed)) in &usage {
+            let bytes = [*used, *claimed, claimed.saturating_sub(*used)][index];
+            volumes += &format!("kubelet_volume_stats_{name}_bytes{{namespace={namespace:?},persistentvolumeclaim={claim:?}}} {bytes}\n");
+        }
+    }
+    volumes
 }

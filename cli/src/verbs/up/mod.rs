@@ -298,6 +298,7 @@ fn tell(topology: &Topology, kubeconfig: &Path, started: Instant) {
   masters     {}
   nodes       {}   ({} CPU, {} MiB each)
   API         https://127.0.0.1:{} leads to the masters that live
+  Ingresses   http://localhost and https://localhost, once there is one; NodePorts and LoadBalancers answer there too
   kubeconfig  {}
   logs        {}
 

@@ -225,7 +225,7 @@ impl PortRules<'_> {
 }
 
 /// The endpoints that get packets: the ready ones, or, if there are none, those that still serve while they end.
-fn usable<'a>(endpoints: impl Iterator<Item = &'a Endpoint> + Clone) -> Vec<Backend> {
+pub fn usable<'a>(endpoints: impl Iterator<Item = &'a Endpoint> + Clone) -> Vec<Backend> {
     let backends = |wanted: fn(&Endpoint) -> bool| -> Vec<Backend> {
         let chosen: BTreeSet<Backend> = endpoints.clone().filter(|e| wanted(e)).map(|e| (e.ip, e.port)).collect();
         chosen.into_iter().collect()

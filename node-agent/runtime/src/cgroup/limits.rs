@@ -91,6 +91,16 @@ pub(super) fn v2(resources: &Resources) -> Vec<Write> {
     out
 }
 
+/// Whether a v1 cgroup above that of this file gives less CPU than these resources ask for.
+pub(super) fn is_held_above(file: &std::path::Path, resources: &Resources) -> bool {
+    let read = |path: std::path::PathBuf| std::fs::read_to_string(path).ok()?.trim().parse::<u128>().ok();
+    let is_lower = |dir: &std::path::Path| {
+        let (quota, period) = (u128::try_from(resources.cpu_quota_us?).ok()?, read(file.with_file_name("cpu.cfs_period_us"))?);
+        Some(read(dir.join("cpu.cfs_quota_us"))? * period < quota * read(dir.join("cpu.cfs_period_us"))?)
+    };
+    file.ancestors().skip(2).any(|dir| is_lower(dir) == Some(true))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

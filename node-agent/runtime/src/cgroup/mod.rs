@@ -150,6 +150,10 @@ impl Cgroups {
                 continue;
             }
             let result = self.sys.write_cgroup(&file, &write.value).or_else(|error| {
+                // v1 refuses a quota above that of an ancestor, where v2 lets the lower one count: without a quota of its own, that one does.
+                if !write.retry && write.file == "cpu.cfs_quota_us" && limits::is_held_above(&file, resources) {
+                    return self.sys.write_cgroup(&file, "-1");
+                }
                 // On v1 quota and period check each other, and so do memory and memory+swap: a second pass below settles the order.
                 if write.retry { Ok(()) } else { Err(error) }
             });

@@ -98,6 +98,11 @@ impl Runtime {
         let sandbox = self.inner.sandbox(id)?;
         Ok(self.inner.cgroups.stats(&Inner::sandbox_cgroup(&sandbox.spec)))
     }
+
+    /// What all sandboxes use together, those that are gone included.
+    pub fn stats(&self) -> Stats {
+        self.inner.cgroups.stats("")
+    }
 }
 
 impl Inner {

@@ -1,6 +1,9 @@
 //! The real system calls. The only file of this crate with `unsafe` (the shim has its own).
 
-#![expect(unsafe_code, reason = "descriptors that arrive in messages, terminals, page tables and loop devices have no safe interface")]
+#![expect(
+    unsafe_code,
+    reason = "descriptors that arrive in messages, terminals, page tables, quotas and loop devices have no safe interface"
+)]
 
 use std::fs::File;
 use std::io::{Error, IoSlice, IoSliceMut, Result, Write};
@@ -62,6 +65,51 @@ fn unchanged_mappings(smaps: &str, file: &str) -> Vec<(usize, usize)> {
         usize::from_str_radix(start, 16).ok().zip(usize::from_str_radix(end, 16).ok())
     };
     smaps.split("\nVmFlags:").filter_map(unchanged).collect()
+}
+
+/// `struct fsxattr` of `linux/fs.h`: flags are its first word, the project is its fourth.
+type Attributes = [u32; 7];
+
+fn attributes(file: BorrowedFd<'_>) -> Result<Attributes> {
+    let mut found = Attributes::default();
+    // SAFETY: FS_IOC_FSGETXATTR writes one `struct fsxattr`, which is 28 bytes of integers as `found` is.
+    let result = unsafe { libc::ioctl(file.as_raw_fd(), nix::request_code_read!(b'X', 31, size_of::<Attributes>()), &raw mut found) };
+    Ok(nix::errno::Errno::result(result).map(|_| found)?)
+}
+
+pub(crate) fn project_of(file: BorrowedFd<'_>) -> Result<u32> {
+    Ok(attributes(file)?[3])
+}
+
+/// Also for all that is made below the directory from now on.
+pub(crate) fn set_project(directory: BorrowedFd<'_>, project: u32) -> Result<()> {
+    const INHERIT: u32 = 0x200;
+    let mut wanted = attributes(directory)?;
+    (wanted[0], wanted[3]) = (wanted[0] | INHERIT, project);
+    // SAFETY: FS_IOC_FSSETXATTR reads one `struct fsxattr`, which `wanted` is, and keeps no pointer.
+    let result =
+        unsafe { libc::ioctl(directory.as_raw_fd(), nix::request_code_write!(b'X', 32, size_of::<Attributes>()), &raw const wanted) };
+    Ok(nix::errno::Errno::result(result).map(drop)?)
+}
+
+/// Sets a project's limit on the file system of a file; without one, says whether the project has a limit or any file.
+pub(crate) fn project_quota(file: BorrowedFd<'_>, project: u32, limit_kib: Option<u64>) -> Result<bool> {
+    const OF_PROJECTS: i32 = 2;
+    let mut quota = libc::dqblk {
+        dqb_bhardlimit: limit_kib.unwrap_or(0),
+        dqb_bsoftlimit: 0,
+        dqb_curspace: 0,
+        dqb_ihardlimit: 0,
+        dqb_isoftlimit: 0,
+        dqb_curinodes: 0,
+        dqb_btime: 0,
+        dqb_itime: 0,
+        dqb_valid: libc::QIF_BLIMITS,
+    };
+    let command = libc::QCMD(if limit_kib.is_some() { libc::Q_SETQUOTA } else { libc::Q_GETQUOTA }, OF_PROJECTS);
+    // SAFETY: both commands take one `struct if_dqblk`, which `quota` is, and keep no pointer.
+    let result = unsafe { libc::syscall(libc::SYS_quotactl_fd, file.as_raw_fd(), command, project, &raw mut quota) };
+    Ok(nix::errno::Errno::result(result).map(|_| quota.dqb_bhardlimit > 0 || quota.dqb_curinodes > 0)?)
 }
 
 /// `struct loop_info64` of `linux/loop.h`.

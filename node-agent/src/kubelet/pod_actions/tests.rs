@@ -261,3 +261,13 @@ fn other_resources_are_set_in_place_or_by_a_restart() {
     case("RestartContainer", json!({"limits": {"cpu": "1", "memory": "64Mi"}})).check(&["resize a"]);
     case("RestartContainer", json!({"limits": {"cpu": "2", "memory": "32Mi"}})).check(&["kill a 7"]);
 }
+
+#[test]
+fn a_container_with_another_image_is_replaced() {
+    for (asked, expected) in [(Some("old"), &["kill a 30"][..]), (Some("new"), &[]), (None, &[])] {
+        Case::new(json!({"containers": [{"name": "a", "image": "new"}]}))
+            .running("a")
+            .with(|case| case.record.containers.get_mut("a").unwrap().current.as_mut().unwrap().asked_image = asked.map(str::to_owned))
+            .check(expected);
+    }
+}

@@ -20,6 +20,7 @@ use trierarch_runtime::trees;
 use self::host_path::HostPathError;
 use self::payload::{Payload, PayloadError, PayloadInput};
 use super::quantity;
+use crate::storage;
 
 /// What comes from the API for one pod: a ConfigMap or Secret has 1 MiB at most.
 const API_BYTES_MAX: usize = 256 << 20;
@@ -53,6 +54,13 @@ pub fn from_api(volume: &Volume) -> bool {
     volume.config_map.is_some() || in_memory(volume)
 }
 
+/// No mount of it may be written to.
+pub(crate) fn is_read_only(volume: &Volume) -> bool {
+    let stated =
+        volume.persistent_volume_claim.as_ref().and_then(|claim| claim.read_only).or(volume.csi.as_ref().and_then(|csi| csi.read_only));
+    from_api(volume) || volume.image.is_some() || stated == Some(true)
+}
+
 /// A problem with one volume, as the `FailedMount` event says it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeProblem {
@@ -74,13 +82,13 @@ enum VolumeError {
     Write { path: PathBuf, source: io::Error },
     #[error(transparent)]
     HostPath(#[from] HostPathError),
-    #[error("no volume plugin matched name {name:?}")]
+    #[error("no volume plugin matched: the type {name} needs a CSI driver here")]
     UnsupportedKind { name: String },
 }
 
 /// Whether all that was made for the pod is still there: what is kept in memory is lost with the node.
 pub fn present(dirs: &VolumeDirs, pod: &Pod) -> bool {
-    pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).filter(|v| v.host_path.is_none()).all(|volume| {
+    pod.spec.iter().flat_map(|s| s.volumes.iter().flatten()).filter(|v| v.host_path.is_none() && !storage::handles(v)).all(|volume| {
         let path = dirs.path(volume);
         let memory = volume.empty_dir.as_ref().is_some_and(|e| e.medium.as_deref() == Some("Memory"));
         path.is_dir() && (!memory || is_mount_point(&path).unwrap_or(false))
@@ -97,7 +105,7 @@ pub fn set_up(dirs: &VolumeDirs, input: &PayloadInput<'_>, version: &str, memory
     let mut changed = false;
     let mut problems = Vec::new();
     let mut room = API_BYTES_MAX;
-    for volume in spec.volumes.iter().flatten() {
+    for volume in spec.volumes.iter().flatten().filter(|volume| !storage::handles(volume)) {
         match set_up_one(dirs, volume, input, version, (group, memory_limit), &mut room) {
             Ok(new) => changed |= new,
             Err(error) => problems.push(VolumeProblem { volume: volume.name.clone(), message: error.to_string() }),
@@ -159,7 +167,10 @@ fn set_up_one(
             .map(|()| false)
             .map_err(|source| VolumeError::Make { path: path.clone(), source });
     }
-    Err(VolumeError::UnsupportedKind { name: volume.name.clone() })
+    let fields = serde_json::json!(volume);
+    Err(VolumeError::UnsupportedKind {
+        name: fields.as_object().into_iter().flat_map(|all| all.keys()).filter(|field| *field != "name").cloned().collect(),
+    })
 }
 
 fn empty_dir(path: &Path, memory: bool, limit: Option<i64>, group: Option<u32>) -> io::Result<()> {

@@ -1,0 +1,81 @@
+//! What the nodes of `up` answer from outside, they answer on 127.0.0.1 too: Ingresses, LoadBalancer Services and NodePorts, over TCP.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::task::AbortOnDropHandle;
+use trierarch_api::ingress;
+use trierarch_api::json::items;
+use trierarch_client::Reflector;
+
+use super::topology::Topology;
+
+const RETRY: Duration = Duration::from_secs(2);
+/// A node that takes longer to accept is passed over.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The ports that a Service or an Ingress has on the nodes.
+fn ports(object: &Value) -> Vec<u16> {
+    if ingress::is_ours(object) {
+        return ingress::PORTS.into();
+    }
+    let has_address = object["status"]["loadBalancer"]["ingress"][0].is_object();
+    let tcp = items(&object["spec"], "ports").filter(|port| port["protocol"] == "TCP");
+    tcp.flat_map(|port| [port["nodePort"].as_u64(), port["port"].as_u64().filter(|_| has_address)])
+        .filter_map(|number| number?.try_into().ok())
+        .collect()
+}
+
+/// Keeps a port open for as long as something in the cluster has it.
+pub async fn keep(topology: Topology) {
+    let client = loop {
+        match trierarch_client::kubeconfig::client(&[topology.kubeconfig()], None, "trierarch-supervisor") {
+            Ok((client, _)) => break client,
+            Err(_not_written_yet) => tokio::time::sleep(RETRY).await,
+        }
+    };
+    let followed = ["/api/v1/services", "/apis/networking.k8s.io/v1/ingresses"].map(|path| Reflector::<Value>::start(client.clone(), path));
+    let [mut services, mut ingresses] = followed.each_ref().map(Reflector::changes);
+    let (nodes, mut open) = (Arc::<[Ipv4Addr]>::from_iter(topology.nodes.iter().map(|node| node.address)), BTreeMap::new());
+    loop {
+        let wanted: BTreeSet<u16> =
+            followed.each_ref().map(Reflector::objects).iter().flat_map(|all| all.values()).flat_map(|object| ports(object)).collect();
+        open.retain(|port, _| wanted.contains(port));
+        for port in wanted {
+            open.entry(port).or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(listen(port, Arc::clone(&nodes)))));
+        }
+        tokio::select! {
+            _ = services.changed() => {}
+            _ = ingresses.changed() => {}
+        }
+    }
+}
+
+async fn listen(port: u16, nodes: Arc<[Ipv4Addr]>) {
+    for attempt in 0_u64.. {
+        match TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
+            Ok(listener) => {
+                while let Ok((client, _)) = listener.accept().await {
+                    tokio::spawn(pass(client, port, Arc::clone(&nodes)));
+                }
+            }
+            Err(error) if attempt == 0 => tracing::warn!(port, %error, "Could not open a port on 127.0.0.1; the nodes' addresses have it"),
+            Err(_) => {}
+        }
+        tokio::time::sleep(RETRY).await;
+    }
+}
+
+async fn pass(mut client: TcpStream, port: u16, nodes: Arc<[Ipv4Addr]>) -> std::io::Result<()> {
+    for node in nodes.iter() {
+        if let Ok(Ok(mut server)) = tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect((*node, port))).await {
+            client.set_nodelay(true).and(server.set_nodelay(true))?;
+            return tokio::io::copy_bidirectional(&mut client, &mut server).await.map(drop);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! The calls that a CSI driver gets. The test plays the driver, its registrar and its attacher.
+
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{Sender, channel};
+
+use anyhow::{Context as _, Result, ensure};
+use http_body_util::{BodyExt as _, Full};
+use hyper::body::{Bytes, Incoming};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use serde_json::json;
+
+use crate::scene::{Scene, TIMEOUT, claim, pod};
+
+/// Serves until the runtime is dropped. It never answers the call that it `hangs_in`.
+fn driver(kubelet: &Path, calls: &Sender<String>, hangs_in: &'static str) -> Result<tokio::runtime::Runtime> {
+    let (runtime, socket, kubelet, calls) =
+        (tokio::runtime::Runtime::new()?, kubelet.join("plugins_registry/disks.sock"), kubelet.to_owned(), calls.clone());
+    let _of_the_one_before = std::fs::remove_file(&socket);
+    let listener = runtime.block_on(async { tokio::net::UnixListener::bind(socket) })?;
+    let service = hyper::service::service_fn(move |request| answer(request, kubelet.clone(), calls.clone(), hangs_in));
+    runtime.spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            tokio::spawn(
+                hyper::server::conn::http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(stream), service.clone()),
+            );
+        }
+    });
+    Ok(runtime)
+}
+
+async fn answer(
+    request: hyper::Request<Incoming>,
+    kubelet: PathBuf,
+    calls: Sender<String>,
+    hangs_in: &'static str,
+) -> Result<hyper::Response<Full<Bytes>>> {
+    let method = request.uri().path().rsplit('/').next().unwrap_or_default().to_owned();
+    let asked = String::from_utf8_lossy(&request.collect().await?.to_bytes()).into_owned();
+    let target = || Some(kubelet.join(&asked[asked.find("pods/")?..asked.rfind("/mount")?]).join("mount"));
+    if let Some(verb) = method.strip_suffix("Volume") {
+        calls.send(verb.replace("Node", ""))?;
+    }
+    let message: &[u8] = match method.as_str() {
+        _ if method == hangs_in => std::future::pending().await,
+        "GetInfo" => b"\x0a\x09CSIPlugin\x12\x05disks",
+        "NodeGetInfo" => b"\x0a\x04host",
+        // STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS
+        "NodeGetCapabilities" => b"\x0a\x04\x0a\x02\x08\x01\x0a\x04\x0a\x02\x08\x02",
+        "NodeGetVolumeStats" => b"\x0a\x06\x10\x64\x18\x2a\x20\x01",
+        "NodeStageVolume" => (asked.contains("/dev/vdz") && asked.contains("sesame")).then_some(b"").context("no device or no secret")?,
+        "NodePublishVolume" => std::fs::create_dir_all(target().context("no target")?.join("from-the-driver")).map(|()| b"")?,
+        "NodeUnpublishVolume" => std::fs::remove_dir_all(target().context("no target")?).map(|()| b"")?,
+        _ => b"",
+    };
+    Ok(hyper::Response::builder().header("grpc-status", "0").body([&[0, 0, 0, 0, message.len().try_into()?], message].concat().into())?)
+}
+
+pub(crate) fn a_driver_that_dies_midway_is_asked_again(scene: &Scene<'_>) -> Result<()> {
+    let ((calls, heard), kubelet) = (channel(), scene.cluster.data_dir().join("nodes/n1/kubelet"));
+    let expect = |wanted: &str| -> Result<()> {
+        let got = wanted
+            .split(' ')
+            .map(|_| heard.recv_timeout(TIMEOUT))
+            .collect::<Result<Vec<_>, _>>()
+            .with_context(|| wanted.to_owned())?
+            .join(" ");
+        ensure!(got == wanted, "{got} in place of {wanted}");
+        Ok(())
+    };
+    let first = driver(&kubelet, &calls, "NodePublishVolume")?;
+    scene.shows("get csinode n1 -o yaml", "nodeID: host")?;
+    scene.run("create secret generic key --from-literal=word=sesame")?;
+    let source = json!({"driver": "disks", "volumeHandle": "h", "nodeStageSecretRef": {"namespace": scene.namespace, "name": "key"}});
+    let reserved = json!({"namespace": scene.namespace, "name": "disk"});
+    scene.put(
+        "v1 PersistentVolume disk",
+        json!({"spec": {"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "csi": source, "claimRef": reserved}}),
+    )?;
+    scene.put("v1 PersistentVolumeClaim disk", claim("ReadWriteOnce"))?;
+    let user = pod(
+        "a",
+        "ls /data; sleep 999",
+        json!({"nodeName": "n1", "volumes": [{"name": "data", "persistentVolumeClaim": {"claimName": "disk"}}]}),
+    );
+    scene.put("v1 Pod a", user.clone())?;
+    scene.shows("get volumeattachments", "false")?;
+    ensure!(heard.try_recv().is_err(), "it was staged before it was attached");
+    let attached = json!({"status": {"attached": true, "attachmentMetadata": {"device": "/dev/vdz"}}});
+    scene.run(&format!("patch {} --subresource status -p {attached}", scene.run("get volumeattachments -o name")?.trim()))?;
+    expect("Stage Publish")?;
+    drop(first);
+
+    let _second = driver(&kubelet, &calls, "")?;
+    scene.shows("logs a", "from-the-driver")?;
+    scene.shows("get --raw /api/v1/nodes/n1/proxy/metrics", r#"persistentvolumeclaim="disk"} 42"#)?;
+    scene.put("v1 Pod b", user)?;
+    scene.shows("logs b", "from-the-driver")?;
+    scene.run("delete pod a b --timeout=60s")?;
+    expect("Stage Publish Stage Publish Unpublish Unpublish Unstage")?;
+    scene.shows("get volumeattachments -o json", r#""items": []"#)?;
+    std::fs::remove_file(kubelet.join("plugins_registry/disks.sock"))?;
+    scene.run("delete pv/disk pvc/disk --timeout=60s").map(drop)
+}

@@ -1,0 +1,57 @@
+//! What people run beside Deployments, with the real kubectl on one cluster: a database, jobs, daemons, autoscalers, policies, a web site.
+//!
+//! Each step has a namespace of its own. A word on the command line chooses steps by a part of their name.
+#![allow(clippy::print_stdout, reason = "a test runner talks to people")]
+
+mod csi;
+mod scene;
+mod storage;
+mod traffic;
+mod workloads;
+
+use std::path::Path;
+use std::process::{Command, ExitCode};
+
+use anyhow::Result;
+use trierarch_integration::cluster::{Cluster, succeed};
+use trierarch_integration::steps::Steps;
+use trierarch_integration::traces::Traces;
+
+use crate::scene::Scene;
+
+const NAME: &str = "ap";
+const NODES: [&str; 2] = ["10.131.91.21", "10.131.91.22"];
+
+type Step = fn(&Scene<'_>) -> Result<()>;
+
+macro_rules! named {
+    ($($step:path),* $(,)?) => { [$((stringify!($step), $step as Step)),*] };
+}
+
+fn main() -> Result<ExitCode> {
+    let data_dir = Path::new("/var/tmp/trierarch-test").join(NAME);
+    Cluster::remove_leftovers(&data_dir)?;
+    let (before, shop) = (Traces::of(NAME), std::env::var("CARGO_MANIFEST_DIR")? + "/../docs/demo/shop");
+    let cluster = Cluster::up(NAME, &data_dir, &["--network", "10.131.91.0", "--port", "16691", "--node-cpus", "1", "--timeout", "120"])?;
+    succeed(&mut Command::new(format!("{shop}/prepare")))?;
+    succeed(&mut cluster.trierarch(&["image", "build", "-t", "shop:1", &shop]))?;
+    let mut steps = Steps::new(cluster);
+    let all = named![
+        workloads::jobs_end_well_or_say_why_not,
+        workloads::daemons_and_stateful_pods_roll_forth_and_back,
+        workloads::load_is_measured_and_scaled_for,
+        workloads::admission_checks_types_and_audits,
+        traffic::policies_hold_from_the_first_packet_and_for_open_connections,
+        traffic::a_site_answers_through_rollout_scaling_and_drain,
+        storage::claims_that_cannot_be_served_say_why,
+        storage::volumes_of_a_pod_come_and_go_with_it,
+        csi::a_driver_that_dies_midway_is_asked_again,
+        workloads::a_stateful_pod_leaves_a_hung_node_and_never_runs_twice,
+        storage::a_database_keeps_what_it_acknowledged,
+    ];
+    for (number, (name, step)) in all.into_iter().enumerate() {
+        steps.step(name, |cluster| Scene::play(cluster, format!("step-{number}"), step));
+    }
+    steps.always("down_leaves_nothing", move |cluster| cluster.down().and_then(|_| before.compare(&Traces::of(NAME))));
+    Ok(steps.finish())
+}

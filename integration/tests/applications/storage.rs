@@ -1,0 +1,77 @@
+//! Claims of the default class, and volumes that the agent mounts.
+
+use anyhow::{Result, ensure};
+use nix::sys::signal::Signal;
+use serde_json::json;
+use trierarch_integration::cluster::succeed;
+
+use crate::scene::{Scene, claim, eventually, owner, pod};
+
+/// Waits until no volume is left, as an object or on a disk.
+fn all_are_removed(scene: &Scene<'_>) -> Result<()> {
+    scene.shows("get pv -o json", r#""items": []"#)?;
+    for folder in ["n1/volumes", "n2/volumes", "n1/kubelet/pods", "n2/kubelet/pods"] {
+        ensure!(std::fs::read_dir(scene.cluster.data_dir().join("nodes").join(folder))?.next().is_none(), "something is left in {folder}");
+    }
+    Ok(())
+}
+
+pub(crate) fn claims_that_cannot_be_served_say_why(scene: &Scene<'_>) -> Result<()> {
+    scene.put("v1 PersistentVolumeClaim shared", claim("ReadWriteMany"))?;
+    for (name, sort, source) in [
+        ("a", "persistentVolumeClaim", json!({"claimName": "absent"})),
+        ("b", "gitRepo", json!({"repository": "r"})),
+        ("c", "csi", json!({"driver": "absent"})),
+    ] {
+        scene.put(&format!("v1 Pod {name}"), pod(name, "true", json!({"volumes": [{"name": "v", sort: source}]})))?;
+    }
+    [
+        "ask for ReadWriteOnce",
+        r#"persistentvolumeclaim "absent" not found"#,
+        "the type gitRepo",
+        "not found in the list of registered CSI drivers",
+    ]
+    .iter()
+    .try_for_each(|why| scene.shows("get events", why))
+}
+
+pub(crate) fn volumes_of_a_pod_come_and_go_with_it(scene: &Scene<'_>) -> Result<()> {
+    let volumes = json!([{"name": "data", "ephemeral": {"volumeClaimTemplate": claim("ReadWriteOnce")}}, {"name": "tools", "image": {"reference": "shop:1"}}]);
+    let script = "head -c 2000000 /dev/urandom >/data/file; stat -c 'group %g' /data/file; touch /tools/tmp/file; sleep 999";
+    scene.put("v1 Pod a", pod("a", script, json!({"volumes": volumes, "securityContext": {"fsGroup": 77}})))?;
+    ["group 77", "Read-only file system"].iter().try_for_each(|part| scene.shows("logs a", part))?;
+    scene.shows("get events", "VolumeFull")?;
+    scene.run(r#"patch pvc a-data -p {"spec":{"resources":{"requests":{"storage":"5Mi"}}}}"#)?;
+    scene.shows("get pvc a-data", "5Mi")?;
+    let (node, volume) = (scene.field("pod a", ".spec.nodeName")?, scene.field("pvc a-data", ".spec.volumeName")?);
+    scene.shows(&format!("get pv {volume} --as system:node:other --as-group system:nodes"), "Forbidden")?;
+    scene.shows(&format!("patch pv {volume} --subresource status -p {{}} --as system:node:{node} --as-group system:nodes"), "Forbidden")?;
+    scene.run(r#"patch pod a -p {"spec":{"tolerations":[{"key":"beside-the-usual-ones"}]}}"#)?;
+    scene.run("delete pod a --timeout=60s")?;
+    all_are_removed(scene)
+}
+
+pub(crate) fn a_database_keeps_what_it_acknowledged(scene: &Scene<'_>) -> Result<()> {
+    let (cluster, mut data) = (scene.cluster, claim("ReadWriteOnce"));
+    data["metadata"]["name"] = "data".into();
+    let server =
+        pod("db", "redis-server --dir /data --appendonly yes --appendfsync always", json!({"volumes": [{"name": "data", "emptyDir": {}}]}));
+    scene.put("apps/v1 StatefulSet db", owner(server, json!({"volumeClaimTemplates": [data]})))?;
+    scene.rolled_out("statefulset/db")?;
+    let node = scene.field("pod db-0", ".spec.nodeName")?;
+    let program = |calls: [&[&str]; 2]| calls.iter().try_for_each(|words| succeed(&mut cluster.trierarch(words)).map(drop));
+    let faults: [&dyn Fn() -> Result<()>; 5] = [
+        &|| scene.run("delete pod db-0").map(drop),
+        &|| scene.signal(&node, "agent", Signal::SIGKILL),
+        &|| program([&["node", "stop", &node], &["node", "start", &node]]),
+        &|| cluster.crash(&[&cluster.leader()?], || Ok(())),
+        &|| program([&["stop"], &["up", "--timeout", "120"]]),
+    ];
+    for (row, fault) in (1..).zip(faults) {
+        scene.shows(&format!("exec db-0 -- redis-cli set row{row} kept"), "OK")?;
+        fault()?;
+        eventually(&"kept\n".repeat(row), || scene.run("exec db-0 -- redis-cli mget row1 row2 row3 row4 row5"))?;
+    }
+    scene.run("delete statefulset/db pvc/data-db-0 --timeout=60s")?;
+    all_are_removed(scene)
+}

@@ -1,0 +1,112 @@
+//! Jobs, daemons, stateful pods, autoscalers.
+
+use std::process::Command;
+
+use anyhow::{Result, ensure};
+use nix::sys::signal::Signal;
+use serde_json::json;
+use trierarch_integration::cluster::succeed;
+use trierarch_integration::wait::now;
+
+use crate::NODES;
+use crate::scene::{Scene, eventually, owner, pod};
+
+pub(crate) fn jobs_end_well_or_say_why_not(scene: &Scene<'_>) -> Result<()> {
+    let once = |script| pod("job", script, json!({"restartPolicy": "Never"}));
+    scene.put("batch/v1 CronJob often", json!({"spec": {"schedule": "@every 2s", "jobTemplate": {"spec": {"template": once("true")}}}}))?;
+    scene.put("batch/v1 Job parts", json!({"spec": {"completionMode": "Indexed", "completions": 6, "parallelism": 3, "template": once("echo part $JOB_COMPLETION_INDEX")}}))?;
+    scene.put("batch/v1 Job broken", json!({"spec": {"backoffLimit": 0, "template": once("false")}}))?;
+    scene.put("batch/v1 Job late", json!({"spec": {"activeDeadlineSeconds": 2, "template": once("sleep 999")}}))?;
+    scene.put("batch/v1 Job endless", json!({"spec": {"template": once("sleep 999")}}))?;
+    scene.shows("get job parts", "Complete   6/6")?;
+    scene.shows("logs -l job-name=parts", "part 5")?;
+    scene.shows("get events.events.k8s.io --field-selector regarding.name=broken", "BackoffLimitExceeded")?;
+    scene.shows("get job late", "Failed ")?;
+    scene.shows("get cronjob often -o yaml", "lastSuccessfulTime")
+}
+
+pub(crate) fn daemons_and_stateful_pods_roll_forth_and_back(scene: &Scene<'_>) -> Result<()> {
+    for (kind, spec) in [("DaemonSet", json!({})), ("StatefulSet", json!({"replicas": 2}))] {
+        scene.put(&format!("apps/v1 {kind} a"), owner(pod(kind, "echo version ${V:-1}; sleep 999", json!({})), spec))?;
+        for (change, version) in [("rollout history", 1), ("set env", 2), ("rollout undo", 1)] {
+            scene.run(format!("{change} {kind}/a {}", if version == 2 { "V=2" } else { "" }).trim())?;
+            scene.rolled_out(&format!("{kind}/a"))?;
+            scene.shows(&format!("logs -l app={kind}"), &format!("version {version}\n").repeat(2))?;
+        }
+    }
+    Ok(())
+}
+
+pub(crate) fn load_is_measured_and_scaled_for(scene: &Scene<'_>) -> Result<()> {
+    let mut busy = pod("busy", "while :; do ls -R /usr >/dev/null; usleep 10000; done", json!({}));
+    // more than its node has
+    busy["spec"]["containers"][0]["resources"] = json!({"requests": {"cpu": "5m"}, "limits": {"cpu": "1250m"}});
+    scene.put("apps/v1 Deployment busy", owner(busy, json!({})))?;
+    scene.run("autoscale deployment busy --max=3")?;
+    scene.shows("get deployment busy", "3/3")?;
+    scene.shows("top pods", "Mi")?;
+    scene.shows("top node n2", "%")?;
+
+    let (token, node) = (scene.run("create token default")?, scene.field("pods", ".items[0].status.hostIP")?);
+    let scrape = |token: &str, node: &str, path: &str| {
+        succeed(Command::new("curl").args([
+            "-sk",
+            "--noproxy",
+            "*",
+            "--oauth2-bearer",
+            token.trim(),
+            &format!("https://{node}:10250{path}"),
+        ]))
+    };
+    eventually("Unauthorized", || scrape("wrong", NODES[0], "/metrics"))?;
+    eventually("Forbidden", || scrape(&token, &node, "/metrics"))?;
+    scene.run("create clusterrole scraper --verb=get --resource=nodes/metrics")?;
+    scene.run(&format!("create clusterrolebinding scraper --clusterrole=scraper --serviceaccount={}:default", scene.namespace))?;
+    eventually(r#"container_cpu_usage_seconds_total{container="c",image="shop:1""#, || scrape(&token, &node, "/metrics/cadvisor"))?;
+    ["/pods", "/stats/summary"].iter().try_for_each(|path| eventually("Forbidden", || scrape(&token, &node, path)))
+}
+
+pub(crate) fn admission_checks_types_and_audits(scene: &Scene<'_>) -> Result<()> {
+    let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["podtemplates"]});
+    let policy = json!({
+        "matchConstraints": {"resourceRules": [rule]}, "validations": [{"expression": "!has(object.nonsense)"}],
+        "auditAnnotations": [{"key": "seen", "valueExpression": "'met ' + object.metadata.name"}],
+    });
+    scene.put("admissionregistration.k8s.io/v1 ValidatingAdmissionPolicy p", json!({"spec": policy}))?;
+    scene.put(
+        "admissionregistration.k8s.io/v1 ValidatingAdmissionPolicyBinding p",
+        json!({"spec": {"policyName": "p", "validationActions": ["Audit"]}}),
+    )?;
+    scene.shows("get validatingadmissionpolicy p -o json", "undefined field 'nonsense'")?;
+    scene.run(&format!("label namespace {} pod-security.kubernetes.io/audit=baseline", scene.namespace))?;
+    scene.put("v1 PodTemplate wide", json!({"template": pod("a", "true", json!({"hostPID": true}))}))?;
+    let logs = || scene.cluster.masters()?.iter().map(|master| scene.cluster.log(master)).collect();
+    ["met wide", "would violate PodSecurity"].iter().try_for_each(|part| eventually(part, logs))
+}
+
+/// The hardest case: the machine and the pod live, and the agent does nothing. Pods of both nodes write to one file.
+pub(crate) fn a_stateful_pod_leaves_a_hung_node_and_never_runs_twice(scene: &Scene<'_>) -> Result<()> {
+    let shared = tempfile::tempdir_in("/var/tmp")?;
+    let spec = json!({"securityContext": {"runAsUser": 0}, "volumes": [{"name": "data", "hostPath": {"path": shared.path()}}]});
+    scene.put(
+        "apps/v1 StatefulSet one",
+        owner(pod("one", "me=$(hostname -i); while :; do echo $me >>/data/writers; usleep 50000; done", spec), json!({})),
+    )?;
+    scene.rolled_out("statefulset/one")?;
+    let (node, began) = (scene.field("pod one-0", ".spec.nodeName")?, now());
+    let writers = || {
+        let mut all: Vec<String> = std::fs::read_to_string(shared.path().join("writers"))?.lines().map(str::to_owned).collect();
+        all.dedup();
+        Ok(format!("<{} turns>", all.len()))
+    };
+    scene.signal(&node, "agent", Signal::SIGSTOP)?;
+    let moved = eventually("<2 turns>", writers);
+    println!("     it ran elsewhere after {:.1?} (aim: 30 s)", began.elapsed());
+    scene.signal(&node, "agent", Signal::SIGCONT).and(moved)?;
+    scene.shows(&format!("get node {node}"), " Ready")?;
+    eventually("<0 pods>", || {
+        Ok(format!("<{} pods>", std::fs::read_dir(scene.cluster.data_dir().join("nodes").join(&node).join("pods"))?.count()))
+    })?;
+    ensure!(writers()? == "<2 turns>", "it ran twice at once");
+    Ok(())
+}

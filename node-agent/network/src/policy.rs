@@ -1,0 +1,175 @@
+//! The table that enforces network policies, and the least that must be said to `nft` to change it.
+//!
+//! Every packet that goes the way of its connection's first one is judged, so a new policy cuts connections that exist; answers always pass. What the
+//! node itself sends, such as probes, meets no hook of this table.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use crate::nft::{self, NftError};
+use crate::{Cidr, Protocol};
+
+pub(crate) const TABLE: &str = "trierarch-policy";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Direction {
+    Ingress,
+    Egress,
+}
+
+/// The other end of a connection.
+#[derive(Clone, Debug)]
+pub enum Peer {
+    Any,
+    /// A set from [`Table::pods`].
+    Pods(String),
+    /// A block without some of its parts.
+    Block(Cidr, Vec<Cidr>),
+}
+
+/// Where a connection leads.
+#[derive(Clone, Debug)]
+pub enum Port {
+    Any,
+    /// The first and the last.
+    Range(Protocol, u16, u16),
+    /// A set from [`Table::ports`].
+    Named(Protocol, String),
+}
+
+/// All rules of one node. Sets are named after what they stand for and chains after what they hold, so a chain never changes.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Table {
+    sets: BTreeMap<String, BTreeSet<String>>,
+    chains: BTreeMap<String, Vec<String>>,
+    isolated: BTreeSet<(Direction, Ipv4Addr, String)>,
+}
+
+impl Direction {
+    /// Its map, and the address of the peer in a packet.
+    fn words(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Ingress => ("to_pods", "ip saddr"),
+            Self::Egress => ("from_pods", "ip daddr"),
+        }
+    }
+}
+
+fn name(prefix: &str, content: &str) -> String {
+    // users choose the content, and must not find two of one name
+    static SALT: std::sync::LazyLock<std::hash::RandomState> = std::sync::LazyLock::new(std::hash::RandomState::new);
+    format!("{prefix}-{:016x}", std::hash::BuildHasher::hash_one(&*SALT, content))
+}
+
+impl Table {
+    /// The pods that `meaning` describes; `members` is called once for each meaning.
+    pub fn pods(&mut self, meaning: &str, members: &dyn Fn() -> Vec<Ipv4Addr>) -> Peer {
+        let set = name("pods", meaning);
+        self.sets.entry(set.clone()).or_insert_with(|| members().iter().map(ToString::to_string).collect());
+        Peer::Pods(set)
+    }
+
+    /// The ports of pods that have one name.
+    pub fn ports(&mut self, protocol: Protocol, port: &str, members: &dyn Fn() -> Vec<(Ipv4Addr, u16)>) -> Port {
+        let set = name("ports", &format!("{protocol:?} {port}"));
+        self.sets.entry(set.clone()).or_insert_with(|| members().iter().map(|(address, port)| format!("{address} . {port}")).collect());
+        Port::Named(protocol, set)
+    }
+
+    fn chain(&mut self, rules: Vec<String>) -> String {
+        let chain = name("rules", &rules.join("\n"));
+        self.chains.insert(chain.clone(), rules);
+        chain
+    }
+
+    /// The chain that accepts any of these peers on any of these ports.
+    pub fn allow(&mut self, direction: Direction, peers: &[Peer], ports: &[Port]) -> String {
+        let port = |port: &Port| match port {
+            Port::Any => "accept".to_owned(),
+            Port::Range(protocol, first, last) => format!("{0} dport >= {first} {0} dport <= {last} accept", protocol.name()),
+            Port::Named(protocol, set) => format!("ip daddr . {} dport @{set} accept", protocol.name()),
+        };
+        let (address, ports) = (direction.words().1, self.chain(ports.iter().map(port).collect()));
+        let peer = |peer: &Peer| match peer {
+            Peer::Any => format!("jump {ports}"),
+            Peer::Pods(set) => format!("{address} @{set} jump {ports}"),
+            Peer::Block(block, holes) => {
+                let rules = holes.iter().map(|hole| format!("{address} {} return", hole.masked())).chain([format!("jump {ports}")]);
+                format!("{address} {} jump {}", block.masked(), self.chain(rules.collect()))
+            }
+        };
+        let rules = peers.iter().map(peer).collect();
+        self.chain(rules)
+    }
+
+    /// In this direction the pod has only what these chains accept, and itself through a Service.
+    pub fn isolate(&mut self, direction: Direction, pod: Ipv4Addr, allowed: &BTreeSet<String>) {
+        let shared = self.chain(allowed.iter().map(|chain| format!("jump {chain}")).collect());
+        let own = self.chain(vec![format!("{} {pod} accept", direction.words().1), format!("jump {shared}"), "drop".to_owned()]);
+        self.isolated.insert((direction, pod, own));
+    }
+
+    /// The transaction that makes this of `old`, or of whatever is there.
+    pub fn changes(&self, old: Option<&Self>) -> String {
+        let (nothing, mut script) = (Self::default(), String::new());
+        let mut say = |verb: &str, rest: &str| script.push_str(&format!("{verb} ip {TABLE} {rest}\n"));
+        let old = old.filter(|old| old.isolated.is_empty() == self.isolated.is_empty()).unwrap_or_else(|| {
+            say("add table", "");
+            say("delete table", "");
+            if !self.isolated.is_empty() {
+                say("table", &frame());
+            }
+            &nothing
+        });
+        for (set, members) in &self.sets {
+            let none = BTreeSet::new();
+            let before = old.sets.get(set).unwrap_or_else(|| {
+                say("add set", &format!("{set} {{ type ipv4_addr{}; }}", if set.starts_with("ports") { " . inet_service" } else { "" }));
+                &none
+            });
+            for (verb, these) in
+                [("delete element", before - members), ("add element", members - before)].into_iter().filter(|(_, these)| !these.is_empty())
+            {
+                say(verb, &format!("{set} {{ {} }}", Vec::from_iter(these).join(", ")));
+            }
+        }
+        let [new, gone] = [(self, old), (old, self)]
+            .map(|(one, other)| Vec::from_iter(one.chains.iter().filter(|(chain, _)| !other.chains.contains_key(*chain))));
+        new.iter().for_each(|(chain, _)| say("add chain", chain));
+        new.iter().for_each(|(chain, rules)| rules.iter().for_each(|rule| say("add rule", &format!("{chain} {rule}"))));
+        old.isolated
+            .difference(&self.isolated)
+            .for_each(|(direction, pod, _)| say("delete element", &format!("{} {{ {pod} }}", direction.words().0)));
+        self.isolated
+            .difference(&old.isolated)
+            .for_each(|(direction, pod, chain)| say("add element", &format!("{} {{ {pod} : goto {chain} }}", direction.words().0)));
+        // chains that end may lead to each other
+        ["flush chain", "delete chain"].iter().for_each(|verb| gone.iter().for_each(|(chain, _)| say(verb, chain)));
+        old.sets.keys().filter(|set| !self.sets.contains_key(*set)).for_each(|set| say("delete set", set));
+        script
+    }
+
+    /// Puts it into the kernel of the calling thread's network namespace, which has `old` if that is known. It blocks.
+    ///
+    /// # Errors
+    /// `nft` refuses even the whole table; the rules are then as before.
+    pub fn load(&self, old: Option<&Self>) -> Result<(), NftError> {
+        if old == Some(self) {
+            return Ok(());
+        }
+        nft::load(&self.changes(old)).or_else(|error| {
+            tracing::warn!(%error, "Rules of network policies were not as expected and are replaced");
+            nft::load(&self.changes(None))
+        })
+    }
+}
+
+/// Each direction has a base chain of its own: what one accepts, the other may still drop. DNS is answered by the node, hence `input`.
+fn frame() -> String {
+    let base = |name: &str, hook: &str, rule: &str| {
+        format!("chain {name} {{ type filter hook {hook} priority -5; ct direction reply accept; ct state related accept; {rule}; }}\n")
+    };
+    let (from, to) = ("ip saddr vmap @from_pods", "ip daddr vmap @to_pods");
+    let chains = [base("leaving", "forward", from), base("to_node", "input", from), base("arriving", "forward", to)].concat();
+    format!("{{\nmap from_pods {{ type ipv4_addr : verdict; }}\nmap to_pods {{ type ipv4_addr : verdict; }}\n{chains}}}")
+}

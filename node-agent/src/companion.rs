@@ -1,0 +1,33 @@
+//! Processes beside the agent: those that it starts and that outlive it, and sockets of any.
+
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{ChildStdout, Command, Stdio};
+
+use nix::fcntl::{OFlag, open};
+use nix::sys::stat::Mode;
+use tokio::net::UnixStream;
+
+/// Runs a hidden verb of this program on a directory. It logs where the agent does.
+pub(crate) fn start(verb: &str, directory: &Path) -> io::Result<ChildStdout> {
+    let mut command = Command::new("/proc/self/exe");
+    let mut child = command
+        .arg0("trierarch")
+        .arg(verb)
+        .arg(std::path::absolute(directory)?)
+        .process_group(0)
+        .stdin(Stdio::null())
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let output = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    crate::threads::detach(move || drop(child.wait()));
+    Ok(output)
+}
+
+/// Connects however long the path is: an address has room for 107 bytes.
+pub(crate) async fn connect(socket: &Path) -> io::Result<UnixStream> {
+    let found = open(socket, OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
+    UnixStream::connect(format!("/proc/self/fd/{}", found.as_raw_fd())).await
+}

@@ -1,0 +1,165 @@
+//! Starts the node's [proxy](trierarch_ingress) when there is an Ingress for it, and keeps it told.
+
+mod rules;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Read as _};
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Secret;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::UnixStream;
+use tokio::sync::watch;
+use trierarch_api::json::{at, has, items, texts, word};
+use trierarch_client::Reflector;
+use trierarch_ingress::{Certificate, Config, Outcome, SOCKET};
+use trierarch_network::ServiceSnapshot;
+
+use crate::kubelet::context::Context;
+use crate::{changes, companion, threads};
+
+/// The rules of Services wait so long at most for a proxy that hangs.
+const ANSWER_WITHIN: Duration = Duration::from_secs(2);
+const RETRY: Duration = Duration::from_secs(2);
+
+pub(crate) struct Feeder {
+    context: Arc<Context>,
+    ingresses: Reflector<Value>,
+    secrets: BTreeMap<(String, String), Reflector<Secret>>,
+    changes: Vec<watch::Receiver<u64>>,
+    link: Option<BufReader<UnixStream>>,
+    /// What the proxy has, and made of it.
+    told: Option<(Config, Outcome)>,
+    /// By the uid of an Ingress.
+    warned: BTreeSet<(String, String)>,
+}
+
+impl Feeder {
+    pub(crate) fn new(context: Arc<Context>) -> Self {
+        let ingresses = Reflector::start(context.client().clone(), "/apis/networking.k8s.io/v1/ingresses?outline=true");
+        Self { context, ingresses, secrets: BTreeMap::new(), changes: Vec::new(), link: None, told: None, warned: BTreeSet::new() }
+    }
+
+    /// Returns when [`Self::apply`] is due for another reason than a change of Services.
+    pub(crate) async fn changed(&mut self) {
+        let has_failed = self.told.as_ref().is_some_and(|(_, outcome)| outcome.closed.is_some());
+        tokio::select! {
+            () = changes::any(&mut self.changes) => {}
+            () = tokio::time::sleep(RETRY), if has_failed => {}
+            // it never speaks first: it has ended
+            Some(_) = futures::future::OptionFuture::from(self.link.as_mut().map(BufReader::fill_buf)) => (self.link, self.told) = (None, None),
+        }
+    }
+
+    /// Returns once new requests go to these endpoints only.
+    pub(crate) async fn apply(&mut self, services: &ServiceSnapshot) {
+        self.changes = vec![self.ingresses.changes()];
+        let (is_listed, objects) = (*self.changes[0].borrow() > 0, self.ingresses.objects());
+        let mut ours: Vec<&Value> = objects.values().map(|ingress| &**ingress).filter(|ingress| has(ingress, "spec")).collect();
+        ours.sort_by_key(|ingress| at(ingress, "/metadata/creationTimestamp"));
+        let named: Vec<(&Value, &Value)> = ours
+            .iter()
+            .flat_map(|ingress| items(&ingress["spec"], "tls").filter(|tls| has(tls, "secretName")).map(move |tls| (*ingress, tls)))
+            .collect();
+        let (certificates, is_complete) = self.certificates(&named);
+        // a proxy that has outlived an agent keeps what it has until this one knows as much
+        if !is_listed || (!is_complete && self.told.is_none()) {
+            return;
+        }
+        let addresses = Some(trierarch_api::ingress::PORTS.map(|port| (Ipv4Addr::UNSPECIFIED, port).into()));
+        let routes = ours.iter().flat_map(|ingress| rules::routes(ingress, services, &self.context.services.objects())).collect();
+        let config = Config { program: trierarch_ingress::program(), addresses, routes, certificates };
+        let outcome = match self.told.take() {
+            Some((told, outcome)) if told == config && outcome.closed.is_none() => outcome,
+            _ => match tokio::time::timeout(ANSWER_WITHIN, self.tell(&config)).await.unwrap_or_else(|late| Err(late.into())) {
+                Ok(outcome) => outcome,
+                Err(error) => Outcome { closed: Some(format!("the proxy does not answer: {error}")), ..Outcome::default() },
+            },
+        };
+        let closed = ours
+            .iter()
+            .filter_map(|ingress| Some((*ingress, format!("node {}: {}", self.context.config.node_name, outcome.closed.as_ref()?))));
+        let unusable =
+            outcome.problems.iter().filter(|_| is_complete).filter_map(|(index, why)| {
+                named.get(*index).map(|(ingress, tls)| (*ingress, format!("Secret {}: {why}", tls["secretName"])))
+            });
+        self.warn(closed.chain(unusable).collect());
+        self.told = Some((config, outcome));
+    }
+
+    /// One for each entry of `tls`, and whether masters have answered for all of their Secrets.
+    fn certificates(&mut self, named: &[(&Value, &Value)]) -> (Vec<Certificate>, bool) {
+        let (mut before, mut is_complete) = (std::mem::take(&mut self.secrets), true);
+        let certificate = |(ingress, tls): &(&Value, &Value)| {
+            let (namespace, name) = (at(ingress, "/metadata/namespace"), word(tls, "secretName"));
+            let mut secret = None;
+            // anything else is the name of no Secret, and has no place in a path
+            if name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-".contains(&byte)) && !name.starts_with('.') && name.len() < 254
+            {
+                let follow = || {
+                    Reflector::start(
+                        self.context.client().clone(),
+                        format!("/api/v1/namespaces/{namespace}/secrets?fieldSelector=metadata.name%3D{name}"),
+                    )
+                };
+                let followed = self
+                    .secrets
+                    .entry((namespace.to_owned(), name.to_owned()))
+                    .or_insert_with_key(|key| before.remove(key).unwrap_or_else(follow));
+                self.changes.push(followed.changes());
+                is_complete &= *followed.changes().borrow() > 0;
+                secret = followed.get(namespace, name);
+            }
+            let text = |key: &str| Some(String::from_utf8_lossy(&secret.as_ref()?.data.as_ref()?.get(key)?.0).replace('\u{feff}', ""));
+            let mut hosts: Vec<String> = texts(tls, "hosts").map(str::to_owned).collect();
+            hosts.resize(hosts.len().max(1), String::new());
+            Certificate { hosts, chain_pem: text("tls.crt").unwrap_or_default(), key_pem: text("tls.key").unwrap_or_default() }
+        };
+        (named.iter().map(certificate).collect(), is_complete)
+    }
+
+    async fn tell(&mut self, config: &Config) -> io::Result<Outcome> {
+        let directory = self.context.config.data_dir.join("memory");
+        let connect = async || companion::connect(&directory.join(SOCKET)).await.map(BufReader::new);
+        let present = match self.link.take() {
+            Some(link) => Ok(link),
+            None => connect().await,
+        };
+        match async { self.exchange(present?, config).await }.await {
+            Err(_) if config.routes.is_empty() => Ok(Outcome::default()),
+            Err(_) => {
+                let mut output = companion::start("node-ingress", &directory)?;
+                threads::run(move || output.read_exact(&mut [0])).await.map_err(io::Error::other)??;
+                self.exchange(connect().await?, config).await
+            }
+            answered => answered,
+        }
+    }
+
+    async fn exchange(&mut self, mut link: BufReader<UnixStream>, config: &Config) -> io::Result<Outcome> {
+        let mut answer = String::new();
+        link.write_all(format!("{}\n", json!(config)).as_bytes()).await?;
+        link.read_line(&mut answer).await?;
+        let outcome = serde_json::from_str(&answer)?;
+        self.link = Some(link);
+        Ok(outcome)
+    }
+
+    /// An event for each problem that is new.
+    fn warn(&mut self, problems: Vec<(&Value, String)>) {
+        let before = std::mem::take(&mut self.warned);
+        for (ingress, why) in problems {
+            let [namespace, name, uid] = ["namespace", "name", "uid"].map(|field| word(&ingress["metadata"], field));
+            let known = (uid.to_owned(), why);
+            if !before.contains(&known) {
+                let about =
+                    json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "namespace": namespace, "name": name, "uid": uid});
+                self.context.events.warn(about, "NotServed", known.1.clone());
+            }
+            self.warned.insert(known);
+        }
+    }
+}

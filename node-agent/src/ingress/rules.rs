@@ -1,0 +1,35 @@
+//! The routes of one Ingress, with the endpoints that they lead to now.
+
+use k8s_openapi::api::core::v1::Service;
+use serde_json::Value;
+use trierarch_api::json::{at, items, word};
+use trierarch_client::reflector::Reflected;
+use trierarch_ingress::{Backend, Route};
+use trierarch_network::services::rules::usable;
+use trierarch_network::{Protocol, ServiceKey, ServiceSnapshot};
+
+pub(super) fn routes(ingress: &Value, snapshot: &ServiceSnapshot, services: &Reflected<Service>) -> Vec<Route> {
+    let (spec, namespace) = (&ingress["spec"], at(ingress, "/metadata/namespace"));
+    let backend = |stated: &Value| {
+        let (name, meant) = (at(stated, "/service/name"), &stated["service"]["port"]);
+        let mut ports = snapshot.services.get(&ServiceKey::new(namespace, name))?.ports.iter();
+        let port = ports.find(|port| port.protocol == Protocol::Tcp && (meant["number"] == port.port || meant["name"] == port.name))?;
+        let mut declared = services.get(&(namespace.to_owned(), name.to_owned()))?.spec.as_ref()?.ports.iter().flatten();
+        let is_h2c = declared.any(|own| own.port == i32::from(port.port) && own.app_protocol.as_deref() == Some("kubernetes.io/h2c"));
+        Some(Backend { endpoints: usable(port.endpoints.iter()).into_iter().map(Into::into).collect(), is_h2c })
+    };
+    let mut routes = Vec::new();
+    for rule in items(spec, "rules") {
+        routes.extend(items(&rule["http"], "paths").map(|path| Route {
+            host: word(rule, "host").to_owned(),
+            path: Some(word(path, "path").to_owned()),
+            is_exact: path["pathType"] == "Exact",
+            backend: backend(&path["backend"]).unwrap_or_default(),
+        }));
+    }
+    if let Some(default) = spec.get("defaultBackend") {
+        let hosts = items(spec, "rules").map(|rule| word(rule, "host")).chain([""]);
+        routes.extend(hosts.map(|host| Route { host: host.to_owned(), backend: backend(default).unwrap_or_default(), ..Route::default() }));
+    }
+    routes
+}

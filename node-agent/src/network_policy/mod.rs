@@ -1,0 +1,100 @@
+//! Keeps the kernel's rules in line with NetworkPolicies. Pods and namespaces of the whole cluster are followed only while there is one.
+
+mod rules;
+
+use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use k8s_openapi::api::core::v1::Pod;
+use serde_json::Value;
+use tokio::sync::watch;
+use trierarch_api::Reason;
+use trierarch_client::Reflector;
+use trierarch_network::policy::Table;
+
+use self::rules::{Cluster, Outline};
+use crate::kubelet::context::Context;
+
+const POLICIES: &str = "/apis/networking.k8s.io/v1/networkpolicies?outline=true";
+const RETRY: Duration = Duration::from_secs(1);
+const SETTLED_WITHIN: Duration = Duration::from_secs(30);
+
+/// Lets a new pod wait for its rules: how often that was asked for, and up to which of these times the kernel has them.
+#[derive(Default)]
+pub(crate) struct Enforcement {
+    asked: watch::Sender<u64>,
+    done: watch::Sender<u64>,
+}
+
+impl Enforcement {
+    /// Whether the rules came in time for every pod that has an address now.
+    pub(crate) async fn settled(&self) -> bool {
+        self.asked.send_modify(|count| *count += 1);
+        let (turn, mut done) = (*self.asked.borrow(), self.done.subscribe());
+        tokio::time::timeout(SETTLED_WITHIN, done.wait_for(|done| *done >= turn)).await.is_ok()
+    }
+}
+
+pub(crate) async fn keep(context: Arc<Context>, own: Reflector<Pod>) {
+    // what an earlier agent left stays in force until everything is known
+    let policies = Reflector::<Value>::start(context.client().clone(), POLICIES);
+    tokio::select! {
+        () = policies.ready() => {}
+        () = masters_have_none(&context) => {}
+    }
+    own.ready().await;
+    let Some(network) = context.network.clone().wait_for(Option::is_some).await.ok().and_then(|network| network.clone()) else { return };
+    let (mut others, mut loaded) = (Vec::<Reflector<Outline>>::new(), None::<Table>);
+    loop {
+        let mut changes = vec![context.enforcement.asked.subscribe(), policies.changes()];
+        let (turn, policies) = (*changes[0].borrow(), policies.objects());
+        if policies.is_empty() {
+            others.clear();
+        } else if others.is_empty() {
+            others = ["pods", "namespaces"]
+                .map(|plural| Reflector::start(context.client().clone(), format!("/api/v1/{plural}?outline=true")))
+                .into();
+            futures::future::join_all(others.iter().map(Reflector::ready)).await;
+        }
+        changes.extend(others.iter().map(Reflector::changes).chain((!others.is_empty()).then(|| own.changes())));
+        let (seen, own, network, dns) =
+            (Vec::from_iter(others.iter().map(Reflector::objects)), own.objects(), Arc::clone(&network), context.config.cluster_dns);
+        let work = tokio::task::spawn_blocking(move || {
+            let mut table = Table::default();
+            if let [pods, namespaces] = &seen[..] {
+                let by_uid: HashMap<_, _> = own.values().map(|pod| (pod.metadata.uid.as_deref(), pod)).collect();
+                let local = Vec::from_iter(
+                    network
+                        .list()
+                        .iter()
+                        .map(|attached| Outline::of(by_uid.get(&attached.id.split('.').next()).map(|pod| &***pod), attached.ip)),
+                );
+                table = rules::table(&Cluster { policies: &policies, namespaces, pods, local: &local, dns });
+            }
+            table
+                .load(loaded.as_ref())
+                .inspect_err(|error| tracing::error!(%error, "Could not enforce network policies"))
+                .ok()
+                .map(|()| table)
+        });
+        loaded = work.await.ok().flatten();
+        if loaded.is_some() {
+            context.enforcement.done.send_replace(turn);
+            crate::changes::any(&mut changes).await;
+        } else {
+            tokio::time::sleep(RETRY).await;
+        }
+    }
+}
+
+/// Returns if the masters are of a version without policies.
+async fn masters_have_none(context: &Context) {
+    loop {
+        tokio::time::sleep(RETRY).await;
+        let group = context.client().get::<Value>("/apis/networking.k8s.io/v1").await;
+        if group.map_or_else(|error| error.reason() == Some(Reason::NotFound), |group| !group.to_string().contains("networkpolicies")) {
+            return;
+        }
+    }
+}

@@ -1,0 +1,220 @@
+//! Decides the rules for the pods of one node (`Spec:` Kubernetes "Network Policies"). A policy that selects none of them costs no rule.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
+
+use k8s_openapi::api::core::v1::{ContainerPort, Pod};
+use serde::Deserialize;
+use serde_json::Value;
+use trierarch_api::LabelSelector;
+use trierarch_api::json::{items, texts, word};
+use trierarch_client::reflector::Reflected;
+use trierarch_network::Protocol;
+use trierarch_network::policy::{Direction, Peer, Port, Table};
+
+/// What masters tell of any pod or namespace.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Outline {
+    metadata: Identity,
+    address: Option<Ipv4Addr>,
+    ports: Vec<ContainerPort>,
+}
+
+#[derive(Default, Deserialize)]
+struct Identity {
+    namespace: Option<String>,
+    labels: Option<BTreeMap<String, String>>,
+}
+
+pub(super) struct Cluster<'a> {
+    pub(super) policies: &'a Reflected<Value>,
+    pub(super) namespaces: &'a Reflected<Outline>,
+    pub(super) pods: &'a Reflected<Outline>,
+    /// Those of this node, which may not have told their addresses yet.
+    pub(super) local: &'a [Outline],
+    pub(super) dns: Ipv4Addr,
+}
+
+impl Outline {
+    /// Of a pod on this node; its object may be gone while it still runs.
+    pub(super) fn of(pod: Option<&Pod>, address: Ipv4Addr) -> Self {
+        let containers =
+            pod.iter().flat_map(|pod| &pod.spec).flat_map(|spec| spec.containers.iter().chain(spec.init_containers.iter().flatten()));
+        let metadata = pod.map(|pod| Identity { namespace: pod.metadata.namespace.clone(), labels: pod.metadata.labels.clone() });
+        Self {
+            metadata: metadata.unwrap_or_default(),
+            address: Some(address),
+            ports: containers.flat_map(|each| each.ports.iter().flatten()).cloned().collect(),
+        }
+    }
+
+    /// Policies allow DNS by naming the pods that answer it in other clusters.
+    fn dns(address: Ipv4Addr) -> Self {
+        let port = |name: &str, protocol: &str| ContainerPort {
+            name: Some(name.to_owned()),
+            protocol: Some(protocol.to_owned()),
+            container_port: 53,
+            ..ContainerPort::default()
+        };
+        let metadata =
+            Identity { namespace: Some("kube-system".to_owned()), labels: Some([("k8s-app".to_owned(), "kube-dns".to_owned())].into()) };
+        Self { metadata, address: Some(address), ports: vec![port("dns", "UDP"), port("dns-tcp", "TCP")] }
+    }
+
+    fn is_selected(&self, selector: &LabelSelector) -> bool {
+        selector.matches(self.metadata.labels.as_ref().unwrap_or(&BTreeMap::new()))
+    }
+}
+
+fn selector(stated: &Value) -> LabelSelector {
+    if stated.is_null() {
+        LabelSelector::everything()
+    } else {
+        LabelSelector::from_json(stated).unwrap_or_else(|_unreadable| LabelSelector::nothing())
+    }
+}
+
+pub(super) fn table(cluster: &Cluster<'_>) -> Table {
+    let (dns, here) = (Outline::dns(cluster.dns), BTreeSet::from_iter(cluster.local.iter().map(|pod| pod.address)));
+    let mut builder = Builder { table: Table::default(), namespaces: cluster.namespaces, pods: BTreeMap::new() };
+    for pod in cluster.pods.values().map(|pod| &**pod).filter(|pod| !here.contains(&pod.address)).chain(cluster.local).chain([&dns]) {
+        builder.pods.entry(pod.metadata.namespace.as_deref().unwrap_or_default()).or_default().push(pod);
+    }
+    // a pod that was deleted by force must not be freer for it
+    let vanished = cluster.local.iter().filter(|pod| pod.metadata.namespace.is_none()).filter_map(|pod| pod.address);
+    let mut isolated: BTreeMap<_, BTreeSet<String>> =
+        vanished.flat_map(|pod| [Direction::Ingress, Direction::Egress].map(|way| ((way, pod), BTreeSet::new()))).collect();
+    for ((namespace, _), policy) in cluster.policies {
+        let (spec, subjects) = (&policy["spec"], selector(&policy["spec"]["podSelector"]));
+        let subjects: Vec<_> = cluster
+            .local
+            .iter()
+            .filter(|pod| pod.metadata.namespace.as_ref() == Some(namespace) && pod.is_selected(&subjects))
+            .filter_map(|pod| pod.address)
+            .collect();
+        for sort in texts(spec, "policyTypes").filter(|_| !subjects.is_empty()) {
+            let (direction, list, peers) =
+                if sort == "Egress" { (Direction::Egress, "egress", "to") } else { (Direction::Ingress, "ingress", "from") };
+            let allow = |rule: &Value| {
+                // an empty list means all, one of which nothing applies here (IPv6) means none
+                let peers = if rule[peers][0].is_null() {
+                    vec![Peer::Any]
+                } else {
+                    items(rule, peers).filter_map(|peer| builder.peer(peer, namespace)).collect()
+                };
+                let ports = if rule["ports"][0].is_null() {
+                    vec![Port::Any]
+                } else {
+                    items(rule, "ports").filter_map(|port| builder.port(port)).collect()
+                };
+                builder.table.allow(direction, &peers, &ports)
+            };
+            let allowed: Vec<String> = items(spec, list).map(allow).collect();
+            subjects.iter().for_each(|pod| isolated.entry((direction, *pod)).or_default().extend(allowed.iter().cloned()));
+        }
+    }
+    isolated.iter().for_each(|((direction, pod), allowed)| builder.table.isolate(*direction, *pod, allowed));
+    builder.table
+}
+
+struct Builder<'a> {
+    table: Table,
+    namespaces: &'a Reflected<Outline>,
+    /// By namespace.
+    pods: BTreeMap<&'a str, Vec<&'a Outline>>,
+}
+
+impl Builder<'_> {
+    fn peer(&mut self, peer: &Value, own: &str) -> Option<Peer> {
+        if let Some(block) = peer.get("ipBlock") {
+            return Some(Peer::Block(
+                word(block, "cidr").parse().ok()?,
+                texts(block, "except").map(|hole| hole.parse().ok()).collect::<Option<_>>()?,
+            ));
+        }
+        let members = || {
+            let namespaces = match peer.get("namespaceSelector").map(selector) {
+                Some(selector) => {
+                    self.namespaces.iter().filter(|(_, each)| each.is_selected(&selector)).map(|((_, name), _)| name.as_str()).collect()
+                }
+                None => vec![own],
+            };
+            let selector = selector(&peer["podSelector"]);
+            namespaces
+                .iter()
+                .filter_map(|name| self.pods.get(name))
+                .flatten()
+                .filter(|pod| pod.is_selected(&selector))
+                .filter_map(|pod| pod.address)
+                .collect()
+        };
+        Some(self.table.pods(&format!("{peer} {}", if peer["namespaceSelector"].is_null() { own } else { "" }), &members))
+    }
+
+    fn port(&mut self, port: &Value) -> Option<Port> {
+        let protocol = Protocol::from_kubernetes(word(port, "protocol"))?;
+        let number = |field: &str| u16::try_from(port[field].as_u64()?).ok();
+        Some(match &port["port"] {
+            Value::Null => Port::Range(protocol, 0, u16::MAX),
+            Value::String(name) => self.table.ports(protocol, name, &|| {
+                let is_meant = |own: &&ContainerPort| {
+                    own.name.as_ref() == Some(name)
+                        && Protocol::from_kubernetes(own.protocol.as_deref().unwrap_or_default()) == Some(protocol)
+                };
+                self.pods
+                    .values()
+                    .flatten()
+                    .filter_map(|pod| Some((pod.address?, pod.ports.iter().find(is_meant)?.container_port.try_into().ok()?)))
+                    .collect()
+            }),
+            _ => Port::Range(protocol, number("port")?, number("endPort").or(number("port"))?),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use serde_json::json;
+
+    use super::*;
+
+    fn compiled(spec: &Value, clients: u8) -> Table {
+        let pod = |app: &str, host: u8| {
+            serde_json::from_value(json!({"metadata": {"namespace": "a", "labels": {"app": app}}, "address": format!("10.0.0.{host}")}))
+                .unwrap()
+        };
+        let pods = (1..=clients).map(|host| (("a".to_owned(), host.to_string()), Arc::new(pod("client", host)))).collect();
+        let policies = [(("a".to_owned(), "p".to_owned()), Arc::new(json!({"spec": spec})))].into();
+        table(&Cluster {
+            policies: &policies,
+            namespaces: &BTreeMap::new(),
+            pods: &pods,
+            local: &[pod("web", 200)],
+            dns: Ipv4Addr::new(10, 96, 0, 10),
+        })
+    }
+
+    #[test]
+    fn a_new_peer_is_one_element() {
+        let spec = json!({"policyTypes": ["Ingress"], "ingress": [{"from": [{"podSelector": {"matchLabels": {"app": "client"}}}]}]});
+        let change = compiled(&spec, 100).changes(Some(&compiled(&spec, 99)));
+        assert!(change.starts_with("add element") && change.ends_with("{ 10.0.0.100 }\n") && change.lines().count() == 1, "{change}");
+    }
+
+    #[test]
+    fn a_policy_for_pods_elsewhere_costs_nothing() {
+        assert_eq!(
+            compiled(&json!({"policyTypes": ["Ingress"], "podSelector": {"matchLabels": {"app": "client"}}, "ingress": [{}]}), 5),
+            Table::default()
+        );
+    }
+
+    #[test]
+    fn a_block_of_ipv6_is_not_everybody() {
+        let from = |peers: Value| compiled(&json!({"policyTypes": ["Ingress"], "ingress": [{"from": peers}]}), 0);
+        assert_ne!(from(json!([{"ipBlock": {"cidr": "::/0"}}])), from(json!([])));
+    }
+}

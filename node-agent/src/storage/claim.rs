@@ -1,0 +1,32 @@
+//! From a pod's claim to its volume.
+
+use anyhow::{Context as _, ensure};
+use serde_json::Value;
+use trierarch_api::json::{at, items};
+
+use crate::kubelet::context::Context;
+
+pub(super) fn path(namespace: &str, name: &str) -> String {
+    format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{name}")
+}
+
+/// The claim and its PersistentVolume, if they name each other.
+pub(super) async fn resolve(context: &Context, pod: &Value, name: &str, is_ephemeral: bool) -> anyhow::Result<(Value, Value)> {
+    ensure_name(name)?;
+    let claim: Value = context.client().get(&path(at(pod, "/metadata/namespace"), name)).await?;
+    let is_owned = items(&claim["metadata"], "ownerReferences").any(|owner| owner["uid"] == pod["metadata"]["uid"]);
+    ensure!(is_owned || !is_ephemeral, "PVC {name} was not created for this pod");
+    let bound = claim["spec"]["volumeName"].as_str().with_context(|| format!("PVC {name} is not bound"))?;
+    ensure_name(bound)?;
+    let volume: Value = context.client().get(&format!("/api/v1/persistentvolumes/{bound}")).await?;
+    ensure!(volume["spec"]["claimRef"]["uid"] == claim["metadata"]["uid"], "PVC {name} is not bound");
+    Ok((claim, volume))
+}
+
+/// References are free text, and become parts of paths.
+pub(super) fn ensure_name(name: &str) -> anyhow::Result<()> {
+    let is_plain = name.starts_with(|first: char| first.is_ascii_alphanumeric())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte));
+    ensure!(is_plain, "{name:?} is not a valid name");
+    Ok(())
+}

@@ -1,0 +1,52 @@
+//! When a driver's resizer has made a volume larger, the node has its file system follow, and says so in the claim.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use trierarch_api::json::{at, items, word};
+use trierarch_api::volumes::size;
+use trierarch_client::PatchKind;
+
+use super::messages::{EXPANDS, Expand};
+use super::volume::secrets;
+use crate::kubelet::context::Context;
+use crate::storage::notes::{Notes, Published};
+
+/// A node may not watch claims.
+const PERIOD: Duration = Duration::from_secs(10);
+
+pub(super) async fn keep(context: &Context) {
+    let mut running = context.plugins.running.subscribe();
+    while running.wait_for(|all| all.values().any(|plugin| plugin.can(EXPANDS))).await.is_ok() {
+        tokio::time::sleep(PERIOD).await;
+        for published in Notes::published(context).iter().filter(|each| !each.claim.is_empty()) {
+            let Ok(claim) = context.client().get::<Value>(&published.claim).await else { continue };
+            if items(&claim["status"], "conditions").any(is_pending)
+                && let Err(error) = expand(context, published, &claim).await
+            {
+                let [namespace, name, uid] = ["namespace", "name", "uid"].map(|field| &claim["metadata"][field]);
+                let about = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "namespace": namespace, "name": name, "uid": uid});
+                context.events.warn(about, "FileSystemResizeFailed", format!("{error:#}"));
+            }
+        }
+    }
+}
+
+fn is_pending(condition: &Value) -> bool {
+    condition["type"] == "FileSystemResizePending"
+}
+
+async fn expand(context: &Context, published: &Published, claim: &Value) -> anyhow::Result<()> {
+    let Published { source, target, staging, claim: path } = published.clone();
+    let persistent: Value = context.client().get(&format!("/api/v1/persistentvolumes/{}", at(claim, "/spec/volumeName"))).await?;
+    let (capacity, secrets) = (&persistent["spec"]["capacity"], secrets(context, &source["nodeExpandSecretRef"], "").await?);
+    let request =
+        Expand { volume: word(&source, "volumeHandle").to_owned(), target, bytes: Some(size(capacity).units()), staging, secrets };
+    let _turn = context.plugins.turn(&source).await;
+    context.plugins.of(&source)?.call("Expand", &request).await?;
+    let conditions: Vec<_> =
+        items(&claim["status"], "conditions").filter(|condition| !is_pending(condition) && condition["type"] != "Resizing").collect();
+    let status = json!({"capacity": capacity, "conditions": conditions, "allocatedResourceStatuses": null});
+    let patch = json!({"metadata": {"resourceVersion": claim["metadata"]["resourceVersion"]}, "status": status});
+    Ok(context.client().patch::<Value>(&format!("{path}/status"), PatchKind::Merge, &patch).await.map(drop)?)
+}

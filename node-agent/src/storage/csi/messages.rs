@@ -1,0 +1,51 @@
+//! The messages of `csi.proto` and of the kubelet's `pluginregistration`, as far as they are used. Fields count from 1 unless they have a tag.
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+
+pub(super) type Map = BTreeMap<String, String>;
+
+// what a driver says it can
+pub(super) const STAGES: i32 = 1;
+pub(super) const MEASURES: i32 = 2;
+pub(super) const EXPANDS: i32 = 3;
+pub(super) const COUNTS_WRITERS: i32 = 5;
+pub(super) const SETS_GROUP: i32 = 6;
+
+macro_rules! messages {
+    ($($(#[$doc:meta])* $name:ident { $($field:ident: $kind:ty = ($($how:tt)*)),* })*) => {$(
+        $(#[$doc])*
+        #[derive(Clone, Message)]
+        pub(super) struct $name { $(#[prost($($how)*)] pub(super) $field: $kind),* }
+    )*};
+}
+
+messages! {
+    PluginInfo { sort: String = (string), name: String = (string), endpoint: String = (string) }
+    RegistrationStatus { is_registered: bool = (bool), error: String = (string) }
+    NodeInfo { id: String = (string), volumes_max: i64 = (int64), topology: Option<Topology> = (message) }
+    Topology { segments: Map = (btree_map = "string, string") }
+    Abilities { all: Vec<Ability> = (message, repeated) }
+    Ability { rpc: Option<i32> = (message) }
+    Capability { mount: Option<Mount> = (message, tag = "2"), access_mode: Option<i32> = (message) }
+    Mount { fs_type: String = (string), flags: Vec<String> = (string, repeated), group: String = (string) }
+    Stage {
+        volume: String = (string), attachment: Map = (btree_map = "string, string"), staging: String = (string),
+        capability: Option<Capability> = (message), secrets: Map = (btree_map = "string, string"), attributes: Map = (btree_map = "string, string")
+    }
+    Publish {
+        volume: String = (string), attachment: Map = (btree_map = "string, string"), staging: String = (string), target: String = (string),
+        capability: Option<Capability> = (message), is_read_only: bool = (bool), secrets: Map = (btree_map = "string, string"),
+        attributes: Map = (btree_map = "string, string")
+    }
+    Measures { all: Vec<Measure> = (message, repeated) }
+    /// Unit 1 is bytes.
+    Measure { total: u64 = (uint64, tag = "2"), used: u64 = (uint64), unit: i32 = (int32) }
+    /// To unpublish, to unstage, to measure.
+    Place { volume: String = (string), path: String = (string) }
+    Expand {
+        volume: String = (string), target: String = (string), bytes: Option<i64> = (message), staging: String = (string),
+        secrets: Map = (btree_map = "string, string", tag = "6")
+    }
+}

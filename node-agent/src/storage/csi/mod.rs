@@ -1,0 +1,22 @@
+//! The node's part of the Container Storage Interface: drivers register, and stage, publish and expand volumes (`Spec:` CSI 1.12, "Node Service RPC").
+
+mod expand;
+mod messages;
+mod plugins;
+mod rpc;
+mod usage;
+mod volume;
+
+use std::sync::Arc;
+
+pub(crate) use self::plugins::Plugins;
+pub(crate) use self::usage::usage;
+pub(super) use self::volume::{Wish, publish, tell_use, unpublish};
+use crate::kubelet::context::Context;
+
+pub(crate) async fn keep(context: Arc<Context>) {
+    tokio::select! {
+        Err(error) = plugins::follow(&context) => tracing::error!(error = format!("{error:#}"), "Stopped looking for CSI drivers"),
+        () = expand::keep(&context) => {}
+    }
+}

@@ -1,0 +1,144 @@
+//! Which drivers run on the node: each puts a socket into `plugins_registry`, and the node's CSINode names them.
+
+use std::collections::BTreeMap;
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, ensure};
+use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
+use serde_json::{Value, json};
+use tokio::io::AsyncReadExt as _;
+use tokio::net::unix::pipe;
+use tokio::sync::{Mutex, watch};
+use trierarch_client::PatchKind;
+
+use super::messages::{Abilities, NodeInfo, PluginInfo, RegistrationStatus};
+use super::rpc::call;
+use crate::kubelet::context::Context;
+use crate::storage::notes::{KUBELET, on_node};
+
+const RETRY: Duration = Duration::from_secs(2);
+/// Other drivers wait meanwhile.
+const REGISTERED_WITHIN: Duration = Duration::from_secs(10);
+
+/// A path, and when it was made: a driver that restarts makes it anew.
+type Socket = (PathBuf, i64, i64);
+
+#[derive(Default)]
+pub(crate) struct Plugins {
+    pub(super) running: watch::Sender<BTreeMap<Socket, Arc<Plugin>>>,
+    /// One call at a time for each volume, as the specification demands.
+    turns: parking_lot::Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
+    /// What `status.volumesInUse` was last set to.
+    pub(super) told: Mutex<Option<Vec<String>>>,
+}
+
+pub(super) struct Plugin {
+    name: String,
+    pub(super) endpoint: PathBuf,
+    node: NodeInfo,
+    abilities: Abilities,
+}
+
+impl Plugin {
+    pub(super) fn can(&self, ability: i32) -> bool {
+        self.abilities.all.iter().any(|own| own.rpc == Some(ability))
+    }
+
+    pub(super) async fn call(&self, verb: &str, request: &impl prost::Message) -> anyhow::Result<()> {
+        call(&self.endpoint, &format!("csi.v1.Node/Node{verb}Volume"), request).await
+    }
+}
+
+impl Plugins {
+    /// The driver of a `csi` source.
+    pub(super) fn of(&self, source: &Value) -> anyhow::Result<Arc<Plugin>> {
+        let found = self.running.borrow().values().find(|plugin| source["driver"] == plugin.name).cloned();
+        found.with_context(|| format!("driver name {} not found in the list of registered CSI drivers", source["driver"]))
+    }
+
+    pub(super) fn turn(&self, source: &Value) -> impl Future<Output = tokio::sync::OwnedMutexGuard<()>> + use<> {
+        let mut turns = self.turns.lock();
+        turns.retain(|_, turn| Arc::strong_count(turn) > 1);
+        Arc::clone(turns.entry(trierarch_api::volumes::unique_name(source)).or_default()).lock_owned()
+    }
+}
+
+/// Follows the directory for ever.
+pub(super) async fn follow(context: &Context) -> anyhow::Result<()> {
+    let directories = ["plugins_registry", "plugins", "pods"].map(|name| on_node(context, &format!("{KUBELET}/{name}")));
+    directories.iter().try_for_each(std::fs::create_dir_all)?;
+    let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
+    inotify.add_watch(&directories[0], AddWatchFlags::IN_CREATE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE)?;
+    // read as a pipe: an event only means "look again"
+    let (mut events, mut ignored, mut is_told) =
+        (pipe::Receiver::from_owned_fd_unchecked(inotify.as_fd().try_clone_to_owned()?)?, vec![0; 4096], true);
+    loop {
+        let entries = std::fs::read_dir(&directories[0])?.flatten().filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)));
+        let sockets: Vec<Socket> = entries
+            .filter(|(_, found)| found.file_type().is_socket())
+            .map(|(path, found)| (path, found.mtime(), found.mtime_nsec()))
+            .collect();
+        let (before, mut running) = (context.plugins.running.borrow().clone(), BTreeMap::new());
+        for socket in &sockets {
+            let plugin = match before.get(socket) {
+                Some(known) => Ok(Arc::clone(known)),
+                None => tokio::time::timeout(REGISTERED_WITHIN, register(context, &socket.0)).await.unwrap_or_else(|late| Err(late.into())),
+            };
+            running.extend(
+                plugin
+                    .inspect_err(|error| tracing::debug!(error = format!("{error:#}"), "Could not register a driver yet"))
+                    .map(|plugin| (socket.clone(), plugin)),
+            );
+        }
+        context.plugins.running.send_replace(running.clone());
+        if !is_told || !running.keys().eq(before.keys()) {
+            is_told = tell(context, &running)
+                .await
+                .inspect_err(|error| tracing::warn!(%error, "Could not tell the masters of the node's drivers"))
+                .is_ok();
+        }
+        tokio::select! {
+            read = events.read(&mut ignored) => drop(read?),
+            () = tokio::time::sleep(RETRY), if !is_told || running.len() < sockets.len() => {}
+        }
+    }
+}
+
+async fn register(context: &Context, socket: &Path) -> anyhow::Result<Arc<Plugin>> {
+    let PluginInfo { sort, name, endpoint } = call(socket, "pluginregistration.Registration/GetInfo", &()).await?;
+    ensure!(sort == "CSIPlugin", "{name} is a {sort}");
+    let endpoint = if endpoint.is_empty() { socket.to_owned() } else { on_node(context, &endpoint) };
+    let asked = tokio::try_join!(call(&endpoint, "csi.v1.Node/NodeGetInfo", &()), call(&endpoint, "csi.v1.Node/NodeGetCapabilities", &()));
+    let status = RegistrationStatus {
+        is_registered: asked.is_ok(),
+        error: asked.as_ref().err().map(|error| format!("{error:#}")).unwrap_or_default(),
+    };
+    call::<()>(socket, "pluginregistration.Registration/NotifyRegistrationStatus", &status).await?;
+    let (node, abilities) = asked?;
+    tracing::info!(name, "Registered a CSI driver");
+    Ok(Arc::new(Plugin { name, endpoint, node, abilities }))
+}
+
+/// Provisioners and attachers learn from this where the node is, and what each driver calls it.
+async fn tell(context: &Context, running: &BTreeMap<Socket, Arc<Plugin>>) -> Result<(), trierarch_client::Error> {
+    const CSI_NODES: &str = "/apis/storage.k8s.io/v1/csinodes";
+    let (client, name, mut labels) = (context.client(), &context.config.node_name, BTreeMap::new());
+    let driver = |plugin: &Arc<Plugin>| {
+        let segments = plugin.node.topology.clone().unwrap_or_default().segments;
+        labels.extend(segments.clone());
+        let allocatable = i32::try_from(plugin.node.volumes_max).ok().filter(|most| *most > 0).map(|most| json!({"count": most}));
+        json!({"name": plugin.name, "nodeID": plugin.node.id, "topologyKeys": Vec::from_iter(segments.keys()), "allocatable": allocatable})
+    };
+    let drivers: Value = running.values().map(driver).collect();
+    let node: Value = client.patch(&format!("/api/v1/nodes/{name}"), PatchKind::Merge, &json!({"metadata": {"labels": labels}})).await?;
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": name, "uid": node["metadata"]["uid"]});
+    let object = json!({"apiVersion": "storage.k8s.io/v1", "kind": "CSINode", "metadata": {"name": name, "ownerReferences": [owner]}, "spec": {"drivers": drivers}});
+    match client.patch::<Value>(&format!("{CSI_NODES}/{name}"), PatchKind::Merge, &object).await {
+        Err(error) if error.is_not_found() => client.create::<Value>(CSI_NODES, &object).await.map(drop),
+        patched => patched.map(drop),
+    }
+}

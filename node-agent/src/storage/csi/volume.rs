@@ -1,0 +1,193 @@
+//! A volume is attached and staged once for the node, and published once for each pod.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use k8s_openapi::api::core::v1::Secret;
+use serde_json::{Value, json};
+use sha2::{Digest as _, Sha256};
+use trierarch_api::json::{at, flag, members, or, texts, word};
+use trierarch_api::volumes::{attachment_name, unique_name};
+use trierarch_client::PatchKind;
+
+use super::messages::{COUNTS_WRITERS, Capability, Map, Mount, Place, Publish, SETS_GROUP, STAGES, Stage};
+use super::plugins::Plugin;
+use crate::kubelet::context::Context;
+use crate::storage::claim::{self, ensure_name};
+use crate::storage::notes::{KUBELET, Notes, Published, on_node};
+
+pub(in crate::storage) struct Wish<'a> {
+    pub(in crate::storage) pod: &'a Value,
+    /// The spec of a PersistentVolume, or a volume of the pod.
+    pub(in crate::storage) source: &'a Value,
+    /// Null for an inline volume.
+    pub(in crate::storage) claim: &'a Value,
+    pub(in crate::storage) target: String,
+    pub(in crate::storage) is_read_only: bool,
+}
+
+/// Returns whether the caller is to apply `fsGroup`. `note` is called before the driver is.
+pub(in crate::storage) async fn publish(
+    context: &Context,
+    wish: &Wish<'_>,
+    note: &mut (dyn FnMut(Published) -> anyhow::Result<()> + Send),
+) -> anyhow::Result<bool> {
+    let (mut source, is_inline, namespace) = (wish.source["csi"].clone(), wish.claim.is_null(), at(wish.pod, "/metadata/namespace"));
+    let (plugin, name) = (context.plugins.of(&source)?, at(wish.source, "/csi/driver"));
+    let driver = match context.client().get::<Value>(&format!("/apis/storage.k8s.io/v1/csidrivers/{name}")).await {
+        Err(error) if error.is_not_found() => json!({"volumeLifecycleModes": ["Persistent"]}),
+        found => found?["spec"].take(),
+    };
+    let mode = if is_inline { "Ephemeral" } else { "Persistent" };
+    ensure!(texts(&driver, "volumeLifecycleModes").any(|own| own == mode), "volume mode {mode:?} not supported by driver {name}");
+    if is_inline {
+        source["volumeHandle"] = format!("csi-{:x}", Sha256::digest(&wish.target)).into();
+    }
+    let volume = word(&source, "volumeHandle").to_owned();
+    let stages = !is_inline && plugin.can(STAGES);
+    let staging = if stages {
+        format!("{KUBELET}/plugins/kubernetes.io/csi/{name}/{:x}/globalmount", Sha256::digest(&volume))
+    } else {
+        String::new()
+    };
+    let claim = if is_inline { String::new() } else { claim::path(namespace, at(wish.claim, "/metadata/name")) };
+
+    let _turn = context.plugins.turn(&source).await;
+    let attaches = !is_inline && driver["attachRequired"] != false;
+    let attachment = if attaches { attached(context, &source).await? } else { Map::new() };
+    note(Published { source: source.clone(), target: wish.target.clone(), staging: staging.clone(), claim })?;
+    tell_use(context).await?;
+    let (capability, mut attributes) = (Some(capability(wish, &plugin)), map(&source, "volumeAttributes"));
+    if stages {
+        std::fs::create_dir_all(on_node(context, &staging))?;
+        let secrets = secrets(context, &source["nodeStageSecretRef"], namespace).await?;
+        let stage = Stage {
+            volume: volume.clone(),
+            attachment: attachment.clone(),
+            staging: staging.clone(),
+            capability: capability.clone(),
+            secrets,
+            attributes: attributes.clone(),
+        };
+        plugin.call("Stage", &stage).await?;
+    }
+    if flag(&driver, "podInfoOnMount") {
+        let told = [
+            ("pod.name", "/metadata/name"),
+            ("pod.namespace", "/metadata/namespace"),
+            ("pod.uid", "/metadata/uid"),
+            ("serviceAccount.name", "/spec/serviceAccountName"),
+        ];
+        attributes.extend(told.map(|(key, pointer)| (format!("csi.storage.k8s.io/{key}"), at(wish.pod, pointer).to_owned())));
+        attributes.insert("csi.storage.k8s.io/ephemeral".to_owned(), is_inline.to_string());
+    }
+    // the driver makes the last part
+    on_node(context, &wish.target).parent().map(std::fs::create_dir_all).transpose()?;
+    let secrets = secrets(context, &source["nodePublishSecretRef"], namespace).await?;
+    plugin
+        .call(
+            "Publish",
+            &Publish {
+                volume,
+                attachment,
+                staging,
+                target: wish.target.clone(),
+                capability,
+                is_read_only: wish.is_read_only,
+                secrets,
+                attributes,
+            },
+        )
+        .await?;
+    Ok(match word(&driver, "fsGroupPolicy") {
+        _ if plugin.can(SETS_GROUP) => false,
+        "File" => true,
+        "None" => false,
+        _ => {
+            !word(&source, "fsType").is_empty()
+                && (is_inline || texts(wish.source, "accessModes").any(|mode| mode.starts_with("ReadWriteOnce")))
+        }
+    })
+}
+
+/// `forget` takes the note back, before another pod can ask whether it is the last.
+pub(in crate::storage) async fn unpublish(
+    context: &Context,
+    published: &Published,
+    forget: &mut (dyn FnMut() -> anyhow::Result<()> + Send),
+) -> anyhow::Result<()> {
+    let Published { source, target, staging, .. } = published;
+    let (plugin, _turn) = (context.plugins.of(source)?, context.plugins.turn(source).await);
+    let undo = |path: &str| Place { volume: word(source, "volumeHandle").to_owned(), path: path.to_owned() };
+    plugin.call("Unpublish", &undo(target)).await?;
+    if !staging.is_empty() && Notes::published(context).iter().all(|other| other.staging != *staging || other.target == *target) {
+        plugin.call("Unstage", &undo(staging)).await?;
+        on_node(context, staging).ancestors().take(2).for_each(|directory| drop(std::fs::remove_dir(directory)));
+    }
+    forget()
+}
+
+/// The leader detaches nothing that the node's status names.
+pub(in crate::storage) async fn tell_use(context: &Context) -> anyhow::Result<()> {
+    let (mut told, name) = (context.plugins.told.lock().await, &context.config.node_name);
+    let used = Vec::from_iter(BTreeSet::from_iter(
+        Notes::published(context).iter().filter(|each| !each.claim.is_empty()).map(|each| unique_name(&each.source)),
+    ));
+    if told.take().as_ref() != Some(&used) {
+        context
+            .client()
+            .patch::<Value>(&format!("/api/v1/nodes/{name}/status"), PatchKind::Merge, &json!({"status": {"volumesInUse": used}}))
+            .await?;
+    }
+    *told = Some(used);
+    Ok(())
+}
+
+/// What the attacher has to tell the driver. A node may not watch attachments, so it asks: for six seconds, before users hear of it.
+async fn attached(context: &Context, source: &Value) -> anyhow::Result<Map> {
+    let path = format!("/apis/storage.k8s.io/v1/volumeattachments/{}", attachment_name(source, &context.config.node_name));
+    let mut attachment = Value::Null;
+    for attempt in 0..8 {
+        attachment = context.client().get(&path).await.unwrap_or_default();
+        if flag(&attachment["status"], "attached") && attachment["metadata"]["deletionTimestamp"].is_null() {
+            return Ok(map(&attachment["status"], "attachmentMetadata"));
+        }
+        tokio::time::sleep(Duration::from_millis(25 << attempt)).await;
+    }
+    bail!(
+        "the volume is not attached to the node yet: {}",
+        or(at(&attachment, "/status/attachError/message"), "see kubectl get volumeattachments")
+    )
+}
+
+fn capability(wish: &Wish<'_>, plugin: &Plugin) -> Capability {
+    let access_mode = match (texts(wish.source, "accessModes").next(), plugin.can(COUNTS_WRITERS)) {
+        (Some("ReadOnlyMany"), _) => 3,
+        (Some("ReadWriteMany"), _) => 5,
+        (Some("ReadWriteOncePod"), true) => 6,
+        (_, true) => 7,
+        (_, false) => 1,
+    };
+    let group =
+        wish.pod["spec"]["securityContext"].get("fsGroup").filter(|_| plugin.can(SETS_GROUP)).map(ToString::to_string).unwrap_or_default();
+    let mount = Mount {
+        fs_type: at(wish.source, "/csi/fsType").to_owned(),
+        flags: texts(wish.source, "mountOptions").map(str::to_owned).collect(),
+        group,
+    };
+    Capability { mount: Some(mount), access_mode: Some(access_mode) }
+}
+
+fn map(holder: &Value, field: &str) -> Map {
+    members(holder, field).map(|(key, value)| (key.clone(), value.as_str().unwrap_or_default().to_owned())).collect()
+}
+
+/// The content of the Secret that a reference names, if there is a reference.
+pub(super) async fn secrets(context: &Context, reference: &Value, namespace: &str) -> anyhow::Result<Map> {
+    let Some(name) = reference["name"].as_str() else { return Ok(Map::new()) };
+    let namespace = or(word(reference, "namespace"), namespace);
+    [namespace, name].into_iter().try_for_each(ensure_name)?;
+    let secret: Secret = context.client().get(&format!("/api/v1/namespaces/{namespace}/secrets/{name}")).await?;
+    Ok(secret.data.into_iter().flatten().map(|(key, value)| (key, String::from_utf8_lossy(&value.0).into_owned())).collect())
+}

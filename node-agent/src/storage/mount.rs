@@ -1,0 +1,79 @@
+//! What the agent mounts itself: an image, or a directory of an NFS server.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context as _, anyhow, ensure};
+use k8s_openapi::api::core::v1::{Container, Pod, Secret};
+use nix::mount::{MntFlags, MsFlags, mount, umount2};
+use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};
+use serde_json::Value;
+use trierarch_api::json::word;
+use trierarch_images::Pin;
+
+use crate::kubelet::context::Context;
+use crate::threads;
+
+/// Tells the pins of image volumes from those of containers.
+pub(crate) const PIN_PREFIX: &str = "volume-";
+const NFS_WITHIN: Duration = Duration::from_secs(30);
+
+/// Asks no server, and knows a bind mount within one file system, too.
+pub(super) fn is_mounted(path: &Path) -> bool {
+    statx(CWD, path, AtFlags::STATX_DONT_SYNC, StatxFlags::empty())
+        .is_ok_and(|found| found.stx_attributes.contains(StatxAttributes::MOUNT_ROOT))
+}
+
+/// By the machine's own helper, which negotiates the version and starts what locks need.
+pub(super) async fn nfs(source: &Value, options: Vec<&str>, path: &Path) -> anyhow::Result<()> {
+    if is_mounted(path) {
+        return Ok(());
+    }
+    let export = format!("{}:{}", word(source, "server"), word(source, "path"));
+    ensure!(!export.starts_with('-'), "{export:?} names no server");
+    fs::create_dir_all(path)?;
+    let run =
+        tokio::process::Command::new("/sbin/mount.nfs").arg(&export).arg(path).args(["-o", &options.join(",")]).kill_on_drop(true).output();
+    let output = tokio::time::timeout(NFS_WITHIN, run).await.with_context(|| format!("{export} does not answer"))?;
+    let output = output.context("cannot run /sbin/mount.nfs: install nfs-common or nfs-utils on the node")?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr).trim());
+    Ok(())
+}
+
+pub(super) async fn image(context: &Arc<Context>, pod: &Pod, volume: &Value, secrets: &[Secret], path: PathBuf) -> anyhow::Result<()> {
+    if is_mounted(&path) {
+        return Ok(());
+    }
+    let [image, image_pull_policy] = ["reference", "pullPolicy"].map(|field| volume["image"][field].as_str().map(str::to_owned));
+    let wanted = Container { name: word(volume, "name").to_owned(), image, image_pull_policy, ..Container::default() };
+    let image = context.images.ensure(pod, &wanted, secrets).await.map_err(|waiting| anyhow!("{}: {}", waiting.reason, waiting.message))?;
+    let id = pin(pod.metadata.uid.as_deref().unwrap_or_default(), &wanted.name);
+    let (store, pin) =
+        (context.images.store().clone(), Pin { owner: context.config.node_name.clone(), id, manifest: image.manifest.clone() });
+    let work = move || {
+        store.pin(&pin)?;
+        fs::create_dir_all(&path)?;
+        // an overlay needs two layers: the empty directory that it covers is the lowest
+        let layers =
+            store.prepare(&image)?.lowerdirs().into_iter().chain([path.clone()]).map(fs::File::open).collect::<Result<Vec<_>, _>>()?;
+        // by descriptor, so that many fit into the options and no character of a path means anything there
+        let names: Vec<_> = layers.iter().map(|layer| format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(layer))).collect();
+        let flags = MsFlags::MS_RDONLY | MsFlags::MS_NOSUID | MsFlags::MS_NODEV;
+        mount(Some("overlay"), &path, Some("overlay"), flags, Some(format!("lowerdir={}", names.join(":")).as_str()))
+            .context("cannot mount the image")
+    };
+    threads::run(work).await?
+}
+
+fn pin(uid: &str, volume: &str) -> String {
+    format!("{PIN_PREFIX}{uid}-{volume}")
+}
+
+pub(super) fn undo(context: &Context, uid: &str, volume: &str, path: &Path) -> anyhow::Result<()> {
+    if is_mounted(path) {
+        umount2(path, MntFlags::MNT_DETACH).with_context(|| format!("cannot unmount {}", path.display()))?;
+    }
+    Ok(context.images.store().unpin(&context.config.node_name, &pin(uid, volume))?)
+}

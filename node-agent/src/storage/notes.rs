@@ -1,0 +1,92 @@
+//! Where a pod's volumes are and what must be undone for them, in `pods/UID/mounts.json`.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use k8s_openapi::api::core::v1::Pod;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use crate::kubelet::context::Context;
+
+/// Where drivers expect the kubelet's sockets and mounts.
+pub(super) const KUBELET: &str = "/var/lib/kubelet";
+
+pub(crate) struct Notes {
+    pod_dir: PathBuf,
+    pub(crate) volumes: BTreeMap<String, Note>,
+}
+
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Note {
+    pub(crate) path: PathBuf,
+    pub(super) held: Held,
+    /// It is a claim's, and on this node's disk.
+    pub(crate) is_local: bool,
+}
+
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) enum Held {
+    Nothing,
+    Mount,
+    Csi(Published),
+}
+
+/// Paths are as the driver sees them.
+#[derive(Clone, PartialEq, Serialize, Deserialize)]
+pub(super) struct Published {
+    /// The `csi` of the volume.
+    pub(super) source: Value,
+    pub(super) target: String,
+    /// Empty if it is not staged.
+    pub(super) staging: String,
+    /// The claim's path in the API; empty for an inline volume.
+    pub(super) claim: String,
+}
+
+/// Where below the node's directory a well-known path of kubelets is. Several nodes can share a machine so, and manifests need no change.
+pub(super) fn moved(path: &str) -> Option<PathBuf> {
+    [(KUBELET, "kubelet"), ("/var/log/pods", "logs")]
+        .iter()
+        .find_map(|(known, own)| Some(Path::new(own).join(Path::new(path).strip_prefix(known).ok()?)))
+}
+
+pub(super) fn on_node(context: &Context, path: &str) -> PathBuf {
+    moved(path).map_or_else(|| path.into(), |own| context.config.data_dir.join(own))
+}
+
+/// Where a volume is mounted for a pod.
+pub(super) fn target(uid: &str, volume: &str) -> String {
+    format!("{KUBELET}/pods/{uid}/volumes/kubernetes.io~csi/{volume}/mount")
+}
+
+impl Notes {
+    pub(crate) fn of(context: &Context, pod: &Pod) -> Self {
+        Self::read(context.pod_dir(pod.metadata.uid.as_deref().unwrap_or_default()))
+    }
+
+    fn read(pod_dir: PathBuf) -> Self {
+        Self {
+            volumes: fs::read(pod_dir.join("mounts.json")).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default(),
+            pod_dir,
+        }
+    }
+
+    /// What drivers may have mounted for any pod of the node.
+    pub(super) fn published(context: &Context) -> Vec<Published> {
+        let notes =
+            fs::read_dir(context.pod_dir("")).into_iter().flatten().flatten().flat_map(|pod| Self::read(pod.path()).volumes.into_values());
+        notes.filter_map(|note| if let Held::Csi(published) = note.held { Some(published) } else { None }).collect()
+    }
+
+    pub(super) fn set(&mut self, volume: &str, note: Option<Note>) -> anyhow::Result<()> {
+        self.volumes.remove(volume);
+        self.volumes.extend(note.map(|note| (volume.to_owned(), note)));
+        let (new, bytes) = (self.pod_dir.join("mounts.json.new"), serde_json::to_vec(&self.volumes)?);
+        let written =
+            fs::create_dir_all(&self.pod_dir).and_then(|()| fs::write(&new, bytes)).and_then(|()| fs::rename(&new, new.with_extension("")));
+        written.with_context(|| format!("cannot write {}", new.display()))
+    }
+}

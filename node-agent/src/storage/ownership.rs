@@ -1,0 +1,60 @@
+//! `fsGroup`. Another pod may change the volume meanwhile, so each file is changed through its descriptor, and no link is followed.
+
+use std::fs::{self, File, Permissions};
+use std::io;
+use std::os::fd::AsRawFd as _;
+use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown};
+use std::path::Path;
+
+const DEPTH_MAX: usize = 256;
+const OF_DIRECTORIES: u32 = 0o2770;
+const OF_FILES: u32 = 0o660;
+
+/// Lets a group read and write everything; unless `always`, only if the top is not the group's yet.
+pub(super) fn give_to_group(top: &Path, group: u32, always: bool) -> io::Result<()> {
+    let found = fs::metadata(top)?;
+    if always || found.gid() != group || found.mode() & OF_DIRECTORIES != OF_DIRECTORIES {
+        give(&top.canonicalize()?, group, 0)
+    } else {
+        Ok(())
+    }
+}
+
+fn give(path: &Path, group: u32, depth: usize) -> io::Result<()> {
+    let file = match File::options().read(true).custom_flags(libc::O_PATH | libc::O_NOFOLLOW).open(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        _ if depth > DEPTH_MAX => return Err(io::Error::other(format!("directories are nested more than {DEPTH_MAX} deep"))),
+        opened => opened?,
+    };
+    let (found, itself) = (file.metadata()?, format!("/proc/self/fd/{}", file.as_raw_fd()));
+    if found.is_symlink() {
+        return Ok(());
+    }
+    // the top comes last: it says that all below is done
+    if found.is_dir() {
+        fs::read_dir(&itself)?.try_for_each(|entry| give(&entry?.path(), group, depth + 1))?;
+    }
+    chown(&itself, None, Some(group))?;
+    // read again, since a program has lost its set-id bits by that
+    fs::set_permissions(&itself, Permissions::from_mode(file.metadata()?.mode() | if found.is_dir() { OF_DIRECTORIES } else { OF_FILES }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_link_leads_out_and_a_right_top_spares_the_walk() {
+        let directory = tempfile::tempdir().unwrap();
+        let [top, inside, outside] = ["top", "top/file", "file"].map(|name| directory.path().join(name));
+        let close = |file| fs::write(file, "").and_then(|()| fs::set_permissions(file, Permissions::from_mode(0o600))).unwrap();
+        let modes_after = |always| {
+            [&inside, &outside].into_iter().for_each(close);
+            give_to_group(&top, nix::unistd::getgid().as_raw(), always).unwrap();
+            [&inside, &outside].map(|file| fs::metadata(file).unwrap().mode() & 0o777)
+        };
+        fs::create_dir(&top).unwrap();
+        std::os::unix::fs::symlink(&outside, top.join("link")).unwrap();
+        assert_eq!([false, false, true].map(modes_after), [[0o660, 0o600], [0o600, 0o600], [0o660, 0o600]]);
+    }
+}

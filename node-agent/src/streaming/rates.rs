@@ -1,0 +1,65 @@
+//! `usageNanoCores`: the difference to an earlier summary. Nothing is sampled while no client asks.
+
+use std::collections::{HashMap, VecDeque};
+use std::time::{Duration, Instant};
+
+use serde_json::Value;
+use trierarch_api::json::{at, items_mut, word};
+
+/// The first client after a quiet time waits so long for a second sample.
+pub(super) const WINDOW_MIN: Duration = Duration::from_millis(500);
+const WINDOW: Duration = Duration::from_secs(4);
+const WINDOW_MAX: Duration = Duration::from_secs(90);
+
+/// Earlier counters, oldest first.
+#[derive(Default)]
+pub(super) struct Rates(VecDeque<(Instant, HashMap<String, u64>)>);
+
+impl Rates {
+    /// Notes a summary's counters, and returns whether there were some old enough to give it rates.
+    pub(super) fn add(&mut self, summary: &mut Value, now: Instant) -> bool {
+        self.0.retain(|(then, _)| now - *then <= WINDOW_MAX);
+        while self.0.get(1).is_some_and(|(then, _)| now - *then >= WINDOW) {
+            self.0.pop_front();
+        }
+        let (base, mut counters) =
+            (self.0.front().map(|(then, counters)| (now - *then, counters)).filter(|(window, _)| *window >= WINDOW_MIN), HashMap::new());
+        let mut note = |key: String, of: &mut Value| {
+            let used = of["cpu"]["usageCoreNanoSeconds"].as_u64().unwrap_or(0);
+            if let Some((window, before)) = base {
+                // what has begun since has used nothing before
+                let rate = u128::from(used.saturating_sub(*before.get(&key).unwrap_or(&0))) * 1000 / window.as_millis();
+                of["cpu"]["usageNanoCores"] = u64::try_from(rate).ok().into();
+            }
+            counters.insert(key, used);
+        };
+        note(String::new(), &mut summary["node"]);
+        for pod in items_mut(summary, "pods") {
+            let uid = at(pod, "/podRef/uid").to_owned();
+            items_mut(pod, "containers").for_each(|each| note([&uid, word(each, "name"), word(each, "startTime")].join(" "), each));
+            note(uid, pod);
+        }
+        let window = base.and_then(|(window, _)| u64::try_from(window.as_millis()).ok());
+        summary["windowMillis"] = window.into();
+        if self.0.back().is_none_or(|(then, _)| now - *then >= WINDOW_MIN) {
+            self.0.push_back((now, counters));
+        }
+        window.is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_spans_some_seconds_and_never_a_long_quiet() {
+        let (mut rates, start) = (Rates::default(), crate::clock::instant_now());
+        let rate = |(second, used): (u64, u64)| {
+            let mut summary = serde_json::json!({"node": {"cpu": {"usageCoreNanoSeconds": used}}});
+            rates.add(&mut summary, start + Duration::from_secs(second));
+            summary["node"]["cpu"]["usageNanoCores"].as_u64()
+        };
+        assert_eq!([(0, 0), (1, 100), (2, 100), (6, 140), (600, 200)].map(rate), [None, Some(100), Some(50), Some(10), None]);
+    }
+}

@@ -1,0 +1,72 @@
+//! A summary as the series of `/metrics/resource` and `/metrics/cadvisor`, by the names that metrics-server and dashboards know.
+
+use std::fmt::Write as _;
+
+use serde_json::Value;
+use trierarch_api::json::{at, items, word};
+
+/// The end of a name, where in a summary its value is, and how many of those are one.
+type Family = (&'static str, &'static str, f64);
+
+const RESOURCE: [Family; 3] = [
+    ("cpu_usage_seconds_total", "/cpu/usageCoreNanoSeconds", 1e9),
+    ("memory_working_set_bytes", "/memory/workingSetBytes", 1.0),
+    ("start_time_seconds", "/startTime", 1.0),
+];
+const CADVISOR: [Family; 5] = [
+    ("memory_usage_bytes", "/memory/usageBytes", 1.0),
+    ("memory_rss", "/memory/rssBytes", 1.0),
+    ("last_seen", "/cpu/time", 1.0),
+    ("network_receive_bytes_total", "/network/rxBytes", 1.0),
+    ("network_transmit_bytes_total", "/network/txBytes", 1.0),
+];
+
+fn time(value: &Value) -> Option<jiff::Timestamp> {
+    value.as_str()?.parse().ok()
+}
+
+/// metrics-server takes no sample without its time.
+fn write(prefix: &str, families: &[Family], subjects: &[(String, &Value)]) -> String {
+    let mut out = String::new();
+    for (name, pointer, unit) in families {
+        let _ = writeln!(out, "# TYPE {prefix}_{name} {}", if name.ends_with("_total") { "counter" } else { "gauge" });
+        for (labels, of) in subjects {
+            let value = of.pointer(pointer).and_then(|value| value.as_f64().or_else(|| Some(time(value)?.as_duration().as_secs_f64())));
+            let taken = time(&of["cpu"]["time"]).map(|taken| format!(" {}", taken.as_millisecond())).unwrap_or_default();
+            out.extend(value.map(|value| format!("{prefix}_{name}{labels} {}{taken}\n", value / unit)));
+        }
+    }
+    out
+}
+
+/// Pods and their containers, with labels.
+fn subjects(summary: &Value, more: fn(&Value) -> String) -> [Vec<(String, &Value)>; 2] {
+    let (mut pods, mut containers) = (Vec::new(), Vec::new());
+    for pod in items(summary, "pods") {
+        let place = format!("namespace={:?},pod={:?}", at(pod, "/podRef/namespace"), at(pod, "/podRef/name"));
+        containers
+            .extend(items(pod, "containers").map(|each| (format!("{{container={:?},{}{place}}}", word(each, "name"), more(each)), each)));
+        pods.push((format!("{{{place}}}"), pod));
+    }
+    [pods, containers]
+}
+
+/// `/metrics/resource`
+pub fn resource_metrics(summary: &Value) -> String {
+    let [pods, containers] = subjects(summary, |_| String::new());
+    write("node", &RESOURCE[..2], &[(String::new(), &summary["node"])])
+        + &write("pod", &RESOURCE[..2], &pods)
+        + &write("container", &RESOURCE, &containers)
+}
+
+/// `/metrics/cadvisor`. Queries tell containers from their pods by `container!=""` or `image!=""`.
+pub(super) fn cadvisor(summary: &Value) -> String {
+    let mut all = subjects(summary, |container| {
+        format!("image={:?},", word(container, "image").replace(|letter: char| !letter.is_ascii_graphic(), ""))
+    })
+    .concat();
+    all.push((r#"{id="/"}"#.to_owned(), &summary["node"]));
+    let machine = [("cpu_cores", "/cpuMillis", 1e3), ("memory_bytes", "/memoryBytes", 1.0)];
+    write("container", &[&RESOURCE[..], &CADVISOR].concat(), &all)
+        + &write("machine", &machine, &[(String::new(), &summary["node"]["capacity"])])
+}
