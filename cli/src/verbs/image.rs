@@ -63,6 +63,9 @@ pub enum Action {
     Import {
         /// The archive (tar, also compressed); - for standard input
         archive: PathBuf,
+        /// The name for an image that the archive gives none
+        #[arg(long)]
+        name: Option<String>,
         /// Do not send them to the cluster of $KUBECONFIG or of this machine's master
         #[arg(long)]
         local: bool,
@@ -176,8 +179,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
             let image = store.find(&name)?.with_context(|| format!("image {name:?} not found"))?;
             Ok(store.tag(&image, &reference(&new_name)?)?)
         }
-        Action::Import { archive, local } => {
-            let imported = import(&store, &archive)?;
+        Action::Import { archive, name, local } => {
+            let imported = import(&store, &archive, name.as_deref().map(reference).transpose()?)?;
             if local || !registries::has_own_store(&data_dir) { Ok(()) } else { runtime.block_on(share(&store, &data_dir, &imported)) }
         }
         Action::Export { names, output, format } => {
@@ -313,12 +316,12 @@ fn remove(store: &Store, names: &[String]) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn import(store: &Store, archive: &Path) -> anyhow::Result<Vec<Imported>> {
+fn import(store: &Store, archive: &Path, name: Option<Reference>) -> anyhow::Result<Vec<Imported>> {
     let imported = if archive == Path::new("-") {
-        trierarch_images::import(store, std::io::stdin().lock(), &ImportOptions::default(), &progress())
+        trierarch_images::import(store, std::io::stdin().lock(), &ImportOptions { name, ..ImportOptions::default() }, &progress())
     } else {
         let file = File::open(archive).with_context(|| format!("cannot read {}", archive.display()))?;
-        let options = ImportOptions { bytes_total: file.metadata().map_or(0, |data| data.len()), ..ImportOptions::default() };
+        let options = ImportOptions { name, bytes_total: file.metadata().map_or(0, |data| data.len()), ..ImportOptions::default() };
         trierarch_images::import(store, file, &options, &progress())
     }
     .with_context(|| format!("cannot import {}", archive.display()))?;

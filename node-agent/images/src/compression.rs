@@ -48,6 +48,16 @@ pub(crate) fn decompress<'a>(stream: impl Read + 'a) -> io::Result<Box<dyn Read 
     })
 }
 
+/// The same for an archive that a build adds, which may be packed in two more ways. Layers never are: xz lets its author choose the memory.
+pub(crate) fn decompress_added(file: std::fs::File) -> io::Result<Box<dyn Read>> {
+    let mut stream = BufReader::new(file);
+    match stream.fill_buf()? {
+        [0xfd, b'7', b'z', b'X', b'Z', 0, ..] => Ok(Box::new(lzma_rust2::XzReader::new(stream, true))),
+        [b'B', b'Z', b'h', b'1'..=b'9', 0x31, 0x41, ..] => Ok(Box::new(bzip2::bufread::MultiBzDecoder::new(stream))),
+        _ => decompress(stream),
+    }
+}
+
 /// A writer that packs what goes through it; `finish` it to get the inner one back.
 #[expect(clippy::large_enum_variant, reason = "a layer has one, and it is not moved")]
 pub(crate) enum Compressor<W: Write> {

@@ -15,7 +15,7 @@ use trierarch_runtime::resolve::open_below;
 use super::glob::{self, Glob};
 use super::ignore::Ignore;
 use crate::bounds::{DEPTH_MAX, unpacked_bytes_max};
-use crate::compression::decompress;
+use crate::compression::decompress_added;
 use crate::digest::Digest;
 use crate::error::ExtractError;
 use crate::tree::{Attributes, Tree, TreePath, finish_file};
@@ -283,7 +283,7 @@ impl Writer<'_> {
         };
         self.directory(&target, &Attributes { mode: 0o755, ..self.owned(0, 0) })?;
         let file = File::open(&entry.path).map_err(CopyError::Read)?;
-        let mut plain = decompress(file).map_err(CopyError::Read)?;
+        let mut plain = decompress_added(file).map_err(CopyError::Read)?;
         let bytes_max = unpacked_bytes_max(entry.meta.len());
         extract_archive(&mut plain, bytes_max, self.root, &[], &target, Whiteouts::Literal, self.placement.archive_owner)
             .map_err(CopyError::Extract)?;
@@ -299,7 +299,7 @@ impl Writer<'_> {
 /// Whether a file is a tar archive, plain or packed.
 pub(crate) fn is_archive(path: &Path) -> bool {
     let mut head = Vec::new();
-    let read = File::open(path).and_then(decompress).and_then(|plain| plain.take(512).read_to_end(&mut head));
+    let read = File::open(path).and_then(decompress_added).and_then(|plain| plain.take(512).read_to_end(&mut head));
     read.is_ok()
         && head.len() == 512
         && (head[257..262] == *b"ustar" || tar::Header::from_byte_slice(&head).cksum().is_ok_and(|sum| is_old_header(&head, sum)))

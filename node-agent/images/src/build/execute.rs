@@ -114,7 +114,16 @@ impl Build<'_> {
                 State::over(config, image.layers.clone())
             }
         };
-        for instruction in &stage.instructions {
+        let line = stage.from.line;
+        let trigger = |text: String| match super::parse::trigger(&text, self.inputs.escape) {
+            Ok(kind) => Ok(Instruction { line, text, kind }),
+            Err(error) => {
+                Err(BuildError::Line { file: self.inputs.file.clone(), line, problem: format!("ONBUILD {text:?} of the base: {error}") })
+            }
+        };
+        let triggers: Vec<Instruction> = state.take_triggers().into_iter().map(trigger).collect::<Result<_, _>>()?;
+        self.total += triggers.len();
+        for instruction in triggers.iter().chain(&stage.instructions) {
             self.step(number, instruction, &mut state).map_err(|error| match error {
                 StepError::Store(source) => BuildError::Store(source),
                 error => BuildError::Line { file: self.inputs.file.clone(), line: instruction.line, problem: chain(&error) },
@@ -180,6 +189,7 @@ impl Build<'_> {
                 let signal = word(state, signal)?;
                 state.set_stop_signal(signal);
             }
+            Kind::Onbuild(trigger) => state.add_trigger(trigger)?,
             Kind::Shell(words) => state.set_shell(words.clone()),
             Kind::Cmd(command) => state.set_cmd(command),
             Kind::Entrypoint(command) => state.set_entrypoint(command),
@@ -253,7 +263,8 @@ impl Build<'_> {
         word: &dyn Fn(&str) -> Result<String, ExpandError>,
     ) -> Result<(String, Vec<Layer>), StepError> {
         if let Some(stage) = find(from, &self.inputs.plan.stages[..number]) {
-            let layers = self.states[&stage].layers.clone();
+            // the plan has not built what only a trigger names
+            let layers = self.states.get(&stage).ok_or_else(|| StepError::UnknownSource { from: from.to_owned() })?.layers.clone();
             return Ok((chain_name(&layers), layers));
         }
         let name = word(from)?;
@@ -289,21 +300,28 @@ impl Build<'_> {
         })
     }
 
-    /// The directory is made if the image has none.
+    /// The directory is made if the image has none, with those above it, for the USER.
     fn workdir(&mut self, text: String, state: &mut State) -> Result<(), StepError> {
         let path = state.workdir().to_owned();
-        let key = self.key(state, "workdir", &json!({ "path": path }));
+        let user = state.user().to_owned();
+        let key = self.key(state, "workdir", &json!({ "path": path, "user": user }));
         if self.cached(&key, &text, state)? {
             return Ok(());
         }
         self.change_files(&key, text, state, None, |workspace, lower, _| {
+            // a user that is added later owns nothing yet
+            let (uid, gid) =
+                Some(&user).filter(|user| !user.is_empty()).and_then(|user| owner(user, lower, workspace).ok()).unwrap_or_default();
             let made = with_mounts(lower, None, workspace, |views| {
                 let mut tree = Tree::open(views.merged, &[])?;
-                let path = TreePath::clamp(path.as_bytes());
-                if path.is_root() || tree.leads_to_directory(&path) {
-                    return Ok(());
+                let mut at = TreePath::clamp(b"/");
+                for part in path.split('/').filter(|part| !part.is_empty()) {
+                    at = at.join(part.as_ref());
+                    if !tree.leads_to_directory(&at) {
+                        tree.directory(&at, &Attributes { mode: 0o755, uid, gid, ..Attributes::default() })?;
+                    }
                 }
-                tree.directory(&path, &Attributes { mode: 0o755, ..Attributes::default() })
+                Ok(())
             });
             made.and_then(|made| made).map_err(|source| StepError::CreateWorkdir { path, source })
         })
@@ -355,7 +373,7 @@ impl Build<'_> {
 
     /// Everything that decides what a step makes.
     fn key(&self, state: &State, kind: &str, inputs: &Value) -> Digest {
-        let all = json!({ "version": 1, "below": chain_name(&state.layers), "kind": kind, "inputs": inputs, "epoch": self.options.source_date_epoch });
+        let all = json!({ "version": 2, "below": chain_name(&state.layers), "kind": kind, "inputs": inputs, "epoch": self.options.source_date_epoch });
         Digest::of(all.to_string().as_bytes())
     }
 

@@ -36,6 +36,8 @@ pub(crate) enum Kind {
     Volume(Vec<String>),
     StopSignal(String),
     Shell(Vec<String>),
+    /// An instruction for builds on top of this image.
+    Onbuild(String),
     /// Accepted, without effect; the text says so.
     Ignored(String),
 }
@@ -92,8 +94,8 @@ pub(crate) enum InstructionError {
     OpenHeredoc { name: String },
     #[error("unknown instruction: {name}")]
     Unknown { name: String },
-    #[error("ONBUILD is not supported: write its instruction into the file that builds on this image")]
-    Onbuild,
+    #[error("{name} isn't allowed as an ONBUILD trigger")]
+    Trigger { name: String },
     #[error("unknown flag: --{flag}")]
     UnknownFlag { flag: String },
     #[error("{name} --{flag} is not supported")]
@@ -249,9 +251,20 @@ fn instruction(name: &str, rest: &str, heredocs: Vec<Heredoc>, escape: char) -> 
         },
         "HEALTHCHECK" => Kind::Ignored("HEALTHCHECK has no effect: Kubernetes asks pods by probes".into()),
         "MAINTAINER" => Kind::Ignored("MAINTAINER has no effect: use a LABEL".into()),
-        "ONBUILD" => return Err(InstructionError::Onbuild),
+        "ONBUILD" => trigger(rest, escape).map(|_| Kind::Onbuild(rest.to_owned()))?,
         other => return Err(InstructionError::Unknown { name: other.to_owned() }),
     })
+}
+
+/// What follows ONBUILD.
+pub(crate) fn trigger(text: &str, escape: char) -> Result<Kind, InstructionError> {
+    let lines: Vec<&str> = text.trim_start().lines().collect();
+    let first = lines.first().copied().unwrap_or_default();
+    let (name, rest) = first.split_once(char::is_whitespace).unwrap_or((first, ""));
+    match name.to_ascii_uppercase().as_str() {
+        name @ ("ONBUILD" | "FROM" | "MAINTAINER") => Err(InstructionError::Trigger { name: name.to_owned() }),
+        name => instruction(name, rest.trim(), heredocs(rest, &lines, &mut 1)?, escape),
+    }
 }
 
 fn from(rest: &str) -> Result<Kind, InstructionError> {
@@ -375,7 +388,7 @@ fn pairs(name: &str, rest: &str, escape: char) -> Result<Vec<(String, String)>, 
     let first = words.first().ok_or_else(|| InstructionError::NoArguments { name: name.to_owned() })?;
     if !first.contains('=') {
         let (key, value) = rest.split_once(char::is_whitespace).ok_or_else(|| InstructionError::MissingValue { name: name.to_owned() })?;
-        return Ok(vec![(key.to_owned(), format!("\"{}\"", value.trim().replace('"', &format!("{escape}\""))))]);
+        return Ok(vec![(key.to_owned(), value.trim().to_owned())]);
     }
     words
         .into_iter()
@@ -435,7 +448,7 @@ mod tests {
         assert_eq!(one("CMD [not json"), Kind::Cmd(Command::Shell("[not json".into())));
         assert_eq!(one("ENTRYPOINT exec top"), Kind::Entrypoint(Command::Shell("exec top".into())));
         assert_eq!(one("ENV A=1 B=\"x y\""), Kind::Env(vec![("A".into(), "1".into()), ("B".into(), "\"x y\"".into())]));
-        assert_eq!(one("ENV A the rest"), Kind::Env(vec![("A".into(), "\"the rest\"".into())]));
+        assert_eq!(one("ENV A the rest"), Kind::Env(vec![("A".into(), "the rest".into())]));
         assert_eq!(one("EXPOSE 80 443/udp"), Kind::Expose(words(&["80", "443/udp"])));
         assert_eq!(one("VOLUME [\"/a b\"]"), Kind::Volume(words(&["/a b"])));
         assert!(matches!(one("HEALTHCHECK NONE"), Kind::Ignored(_)));
@@ -471,7 +484,7 @@ mod tests {
         ] {
             assert_eq!(parse(text).map_err(|error| (error.line, error.problem.to_string())), Err((line, problem.to_owned())), "{text}");
         }
-        assert!(parse("FROM a\nONBUILD RUN x").unwrap_err().problem.to_string().starts_with("ONBUILD is not supported"));
+        assert!(parse("FROM a\nONBUILD ONBUILD RUN x").unwrap_err().problem.to_string().starts_with("ONBUILD isn't allowed"));
     }
 
     proptest! {

@@ -68,9 +68,9 @@ impl State {
         state
     }
 
-    /// On top of an earlier stage: everything but its arguments.
+    /// On top of an earlier stage.
     pub(crate) fn continued(&self) -> Self {
-        Self { args: BTreeMap::new(), own_cmd: false, set_bytes: 0, ..self.clone() }
+        Self { own_cmd: false, set_bytes: 0, ..self.clone() }
     }
 
     /// A variable's value: ENV wins over ARG.
@@ -163,6 +163,20 @@ impl State {
 
     pub(crate) fn set_stop_signal(&mut self, signal: String) {
         self.set("StopSignal", signal.into());
+    }
+
+    pub(crate) fn add_trigger(&mut self, text: &str) -> Result<(), StateError> {
+        match self.config["config"]["OnBuild"].as_array_mut() {
+            Some(triggers) => triggers.push(text.into()),
+            None => self.set("OnBuild", json!([text])),
+        }
+        self.grow(text, "")
+    }
+
+    /// The base's ONBUILD instructions, which go no further than to this stage.
+    pub(crate) fn take_triggers(&mut self) -> Vec<String> {
+        let triggers = self.config["config"].as_object_mut().and_then(|config| config.remove("OnBuild"));
+        triggers.and_then(|list| serde_json::from_value(list).ok()).unwrap_or_default()
     }
 
     pub(crate) fn set_shell(&mut self, words: Vec<String>) {
@@ -344,6 +358,6 @@ mod tests {
         assert_eq!((state.lookup("A").as_deref(), state.lookup("B").as_deref(), state.lookup("C")), (Some("env"), Some("arg"), None));
         let given = BTreeMap::from([("HTTP_PROXY".to_owned(), "p".to_owned()), ("OTHER".to_owned(), "o".to_owned())]);
         assert_eq!(state.run_env(&given), ["A=env", "B=arg", "HTTP_PROXY=p", &format!("PATH={DEFAULT_PATH}")]);
-        assert_eq!(state.continued().lookup("B"), None, "arguments end with their stage");
+        assert_eq!(state.continued().lookup("B"), state.lookup("B"), "a stage inherits the arguments of its base");
     }
 }

@@ -311,3 +311,21 @@ async fn commands_run_in_the_image_and_leave_only_their_changes() {
     let error = world.error().await;
     assert!(error.starts_with("Containerfile:2: ") && error.contains("/no/such"), "{error}");
 }
+
+#[tokio::test]
+async fn archives_of_xz_and_bzip2_are_unpacked() {
+    // each holds the empty file `inside`
+    let [xz, bzip2] = ["/Td6WFoAAATm1rRGAgAhARYAAAB0L+Wj4Cf/AFNdADSbis02A4B/hCRaWUIvGAk3gZfiZ+c/Bs6hW2yXoFw9QYye3+HJScuoSbkro9czUrZrtmNOnwzRwPLY1fqChspFcXhKxPK3zeEtPsgDH3pmvWYAAAD/m5hiP2wKJgABb4BQAAAAYtYcQLHEZ/sCAAAAAARZWg==", "QlpoOTFBWSZTWU82BGQAAG57gMiAABBAAG2AABBmIR4AAAggAFRCBo0ANMgiihiAAH3FZFCLkRLd51LFKIJAQZSMwJtKTfNTyROBURew8rSYxEQD4u5IpwoSCebAjIA="].map(|text| base64::Engine::decode(&base64::engine::general_purpose::STANDARD, text).unwrap());
+    let world = World::new("FROM scratch\nADD x /x/\nADD b /b/\n", &[("x", &xz), ("b", &bzip2)]);
+    assert!(world.see(&world.build().await.unwrap(), |root| root.join("x/inside").is_file() && root.join("b/inside").is_file()));
+}
+
+#[tokio::test]
+async fn a_stage_has_the_arguments_triggers_and_user_of_its_base() {
+    let text =
+        "FROM scratch AS base\nARG SIZE=1g\nUSER 7:8\nONBUILD COPY app /\nFROM base\nENV OPTIONS \"-Xmx$SIZE\" -v\nWORKDIR /home/app\n";
+    let world = World::new(text, &[("app", b"")]);
+    let image = world.build().await.unwrap();
+    assert_eq!(world.config(&image)["config"], json!({"Env": ["OPTIONS=-Xmx1g -v"], "User": "7:8", "WorkingDir": "/home/app"}));
+    assert_eq!(world.see(&image, |root| ["app", "home", "home/app"].map(|path| fs::metadata(root.join(path)).unwrap().uid())), [0, 7, 7]);
+}
