@@ -16,6 +16,7 @@ mod log;
 mod machine;
 mod quantity;
 mod registries;
+mod text_file;
 mod verbs;
 
 #[global_allocator]

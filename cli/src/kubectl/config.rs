@@ -42,7 +42,7 @@ pub fn connect(globals: &Globals) -> anyhow::Result<Connection> {
     {
         bail!("stat {}: no such file or directory", path.display());
     }
-    let files = kubeconfig::load(&paths(globals))?;
+    let files = kubeconfig::load_by(&paths(globals), |path| crate::text_file::read(path))?;
     let empty = files.clusters.is_empty() && files.contexts.is_empty() && files.current_context.is_empty();
     if empty && globals.server.is_none() {
         if globals.context.is_some() {
@@ -213,7 +213,7 @@ pub fn raw(paths: &[PathBuf]) -> anyhow::Result<Value> {
 /// When it cannot be read, or holds something else: who changes a configuration must not lose that.
 pub fn read(path: &Path) -> anyhow::Result<Value> {
     let told = || format!("error loading config file {path:?}");
-    let text = match std::fs::read_to_string(path) {
+    let text = match crate::text_file::read(path) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(json!({})),
         read => read.with_context(told)?,
     };

@@ -1,10 +1,8 @@
 //! Objects in files: YAML documents and JSON, directories, standard input; lists fall apart into their items.
 
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow, bail};
-use serde::Deserialize as _;
 use serde_json::Value;
 
 /// The flags of verbs that read files.
@@ -47,8 +45,7 @@ impl FileArgs {
         let mut found = Vec::new();
         for name in self.filename.iter().flat_map(|names| names.split(',')) {
             if name == "-" {
-                let mut text = String::new();
-                std::io::stdin().read_to_string(&mut text).context("cannot read standard input")?;
+                let text = crate::text_file::read_from(std::io::stdin()).context("cannot read standard input")?;
                 decode(&text, "STDIN", &mut found)?;
                 continue;
             }
@@ -56,7 +53,7 @@ impl FileArgs {
                 bail!("this kubectl fetches no addresses: use curl -sSL {name} | kubectl apply -f -, or the real kubectl");
             }
             for path in files(Path::new(name), self.recursive)? {
-                let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {}", path.display()))?;
+                let text = crate::text_file::read(&path).with_context(|| format!("cannot read {}", path.display()))?;
                 decode(&text, &path.to_string_lossy(), &mut found)?;
             }
         }
@@ -126,39 +123,7 @@ pub fn documents(text: &str) -> anyhow::Result<Vec<Value>> {
 }
 
 fn yaml_documents(text: &str) -> anyhow::Result<Vec<Value>> {
-    let mut found = Vec::new();
-    for document in serde_yaml::Deserializer::from_str(text) {
-        let mut value =
-            serde_yaml::Value::deserialize(document).map_err(|error| anyhow!("error converting YAML to JSON: yaml: {error}"))?;
-        value.apply_merge().map_err(|error| anyhow!("error converting YAML to JSON: yaml: {error}"))?;
-        let value = to_json(value)?;
-        if !value.is_null() {
-            found.push(value);
-        }
-    }
-    Ok(found)
-}
-
-/// YAML may have other keys than texts; JSON may not.
-fn to_json(value: serde_yaml::Value) -> anyhow::Result<Value> {
-    Ok(match value {
-        serde_yaml::Value::Mapping(map) => {
-            let mut out = serde_json::Map::new();
-            for (key, value) in map {
-                let key = match key {
-                    serde_yaml::Value::String(text) => text,
-                    serde_yaml::Value::Bool(flag) => flag.to_string(),
-                    serde_yaml::Value::Number(number) => number.to_string(),
-                    other => bail!("error converting YAML to JSON: unsupported key {other:?}"),
-                };
-                out.insert(key, to_json(value)?);
-            }
-            Value::Object(out)
-        }
-        serde_yaml::Value::Sequence(list) => Value::Array(list.into_iter().map(to_json).collect::<anyhow::Result<_>>()?),
-        serde_yaml::Value::Tagged(tagged) => to_json(tagged.value)?,
-        other => serde_json::to_value(other)?,
-    })
+    trierarch_api::decode::parse_yaml_documents(text).map_err(|error| anyhow!("error converting YAML to JSON: {}", error.message))
 }
 
 fn flatten(document: Value, source: &str, found: &mut Vec<Loaded>) -> anyhow::Result<()> {
@@ -226,9 +191,9 @@ mod tests {
 
     #[test]
     fn merge_keys_and_other_keys_become_json() {
-        let text = "base: &b {x: 1}\nuse:\n  <<: *b\n  y: 2\n1: one\ntrue: two\n";
+        let text = "base: &b {x: 1}\nuse:\n  <<: *b\n  z: 2\n1: one\ntrue: two\n";
         let value = documents(text).expect("YAML").remove(0);
-        assert_eq!((&value["use"], &value["1"], &value["true"]), (&json!({"x": 1, "y": 2}), &json!("one"), &json!("two")));
+        assert_eq!((&value["use"], &value["1"], &value["true"]), (&json!({"x": 1, "z": 2}), &json!("one"), &json!("two")));
     }
 
     #[test]
@@ -246,5 +211,16 @@ mod tests {
         assert_eq!(names(false), ["a.json", "b.yaml"]);
         assert_eq!(names(true), ["a.json", "b.yaml", "d.yml"]);
         assert!(files(&folder.path().join("nope"), false).expect_err("missing").to_string().ends_with("does not exist"));
+    }
+
+    #[test]
+    fn a_file_is_read_as_kubectl_reads_it_however_it_was_saved() {
+        let (file, text) =
+            (tempfile::NamedTempFile::new().expect("a file"), "\u{feff}apiVersion: v1\r\nkind: Pod\r\nspec: [0644, yes, 'no']\r\n---\r\n");
+        for bytes in [text.into(), text.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()] {
+            std::fs::write(&file, bytes).expect("written");
+            let loaded = FileArgs { filename: vec![file.path().display().to_string()], ..FileArgs::default() }.load().expect("readable");
+            assert!(matches!(&loaded[..], [one] if one.object["spec"] == json!([420, true, "no"])), "{loaded:?}");
+        }
     }
 }

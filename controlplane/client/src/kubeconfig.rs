@@ -20,14 +20,22 @@ pub struct KubeConfig {
     /// `Config`.
     pub kind: String,
     /// Clusters by name.
+    #[serde(deserialize_with = "or_empty")]
     pub clusters: Vec<NamedCluster>,
     /// Contexts by name.
+    #[serde(deserialize_with = "or_empty")]
     pub contexts: Vec<NamedContext>,
     /// Which context is used.
     #[serde(rename = "current-context")]
     pub current_context: String,
     /// Users by name.
+    #[serde(deserialize_with = "or_empty")]
     pub users: Vec<NamedUser>,
+}
+
+/// kubectl writes an empty list as `null`.
+fn or_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
+    Option::deserialize(from).map(Option::unwrap_or_default)
 }
 
 /// A cluster with its name.
@@ -84,6 +92,7 @@ pub struct Context {
 pub struct NamedUser {
     pub name: String,
     /// Credentials.
+    #[serde(deserialize_with = "or_empty")]
     pub user: User,
 }
 
@@ -133,9 +142,17 @@ pub fn default_paths() -> Vec<PathBuf> {
 /// # Errors
 /// [`Error::Config`] naming the file that is unreadable.
 pub fn load(paths: &[PathBuf]) -> Result<KubeConfig, Error> {
+    load_by(paths, |path| std::fs::read_to_string(path))
+}
+
+/// [`load`], for a caller that knows more encodings.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_by(paths: &[PathBuf], read: fn(&Path) -> std::io::Result<String>) -> Result<KubeConfig, Error> {
     let mut merged = KubeConfig::default();
     for path in paths {
-        let text = match std::fs::read_to_string(path) {
+        let text = match read(path) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             Err(error) => return Err(Error::Config(format!("{}: {error}", path.display()))),
@@ -312,5 +329,12 @@ mod tests {
         std::fs::write(folder.path().join("t"), "secret\n").expect("written");
         assert_eq!(resolved.config.token.and_then(|source| source()), Some("secret".to_owned()));
         assert!(merged.resolve(Some("zzz"), "test").is_err());
+    }
+
+    #[test]
+    fn null_is_an_empty_list() {
+        let file = load_by(&[PathBuf::new()], |_| Ok("clusters: null\ncontexts: null\nusers: [{name: u, user: null}]".to_owned()))
+            .expect("readable");
+        assert!(file.clusters.is_empty() && file.users[0].name == "u");
     }
 }

@@ -118,7 +118,7 @@ fn braced(template: &str) -> String {
 }
 
 fn read(path: &str) -> anyhow::Result<String> {
-    std::fs::read_to_string(path).map_err(|error| match error.kind() {
+    crate::text_file::read(path).map_err(|error| match error.kind() {
         std::io::ErrorKind::NotFound => anyhow::anyhow!("error reading template {path}, open {path}: no such file or directory"),
         _ => anyhow::anyhow!("error reading template {path}, {error}"),
     })

@@ -69,7 +69,7 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     let text = match (&args.patch, &args.patch_file) {
         (Some(_), Some(_)) => bail!("cannot specify --patch and --patch-file together"),
         (Some(text), None) => text.clone(),
-        (None, Some(path)) => std::fs::read_to_string(path).with_context(|| format!("unable to read patch file: {path}"))?,
+        (None, Some(path)) => crate::text_file::read(path).with_context(|| format!("unable to read patch file: {path}"))?,
         (None, None) => {
             bail!("must specify --patch or --patch-file containing the contents of the patch")
         }

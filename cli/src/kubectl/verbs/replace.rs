@@ -69,7 +69,7 @@ pub async fn replace(session: &Session, args: ReplaceArgs) -> anyhow::Result<()>
     }
     if let Some(path) = &args.raw {
         let Some(file) = args.files.filename.first() else { bail!("--raw needs a file") };
-        let text = if file == "-" { std::io::read_to_string(std::io::stdin())? } else { std::fs::read_to_string(file)? };
+        let text = if file == "-" { crate::text_file::read_from(std::io::stdin())? } else { crate::text_file::read(file)? };
         let request = Request {
             method: http::Method::PUT,
             content_type: Some("application/json".to_owned()),
@@ -177,7 +177,7 @@ pub async fn edit(session: &Session, args: EditArgs) -> anyhow::Result<()> {
     loop {
         let comments: String = problem.lines().map(|line| format!("# {line}\n")).collect();
         std::fs::write(&path, format!("{HEADER}{comments}{text}")).with_context(|| format!("cannot write {}", path.display()))?;
-        let edited = open_editor(&path).and_then(|()| Ok(std::fs::read_to_string(&path)?)).inspect_err(|_| kept())?;
+        let edited = open_editor(&path).and_then(|()| Ok(crate::text_file::read(&path)?)).inspect_err(|_| kept())?;
         let edited: String = edited.lines().filter(|line| !line.starts_with('#')).map(|line| format!("{line}\n")).collect();
         if edited == text && !problem.is_empty() {
             kept();

@@ -49,6 +49,11 @@ impl Default for Budget {
 }
 
 impl Budget {
+    /// For a user's own file, which may list a whole cluster.
+    pub(super) fn of_file(text: &str) -> Self {
+        Self { left_bytes: MEMORY_BYTES_MAX + text.len() * 64, ..Self::default() }
+    }
+
     /// For values that a body states once and uses again and again.
     pub fn of_repetitions() -> Self {
         Self { left_bytes: REPEATED_BYTES_MAX, excess: None }

@@ -636,6 +636,15 @@ pub fn parse_yaml(body: &[u8], before: &str) -> Result<Value, ApiError> {
     parse_yaml_strictly(body, before).map(|(value, _)| value)
 }
 
+/// The documents of a file, read as a body would be.
+///
+/// # Errors
+/// As [`parse_yaml`].
+pub fn parse_yaml_documents(text: &str) -> Result<Vec<Value>, ApiError> {
+    let mut all = yaml::read_all(text).map_err(|error| error.refuse(|why| ApiError::bad_request(why)))?;
+    Ok(all.as_array_mut().map(std::mem::take).unwrap_or_default())
+}
+
 /// [`parse_yaml`], and the keys that are there twice.
 ///
 /// # Errors

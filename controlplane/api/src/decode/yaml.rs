@@ -26,6 +26,19 @@ pub(crate) fn read(body: &[u8]) -> Result<(Value, Vec<String>), Unreadable> {
         }
     }
     let Ok(text) = std::str::from_utf8(body) else { return Err(Unreadable::Syntax(words(body, "yaml: invalid Unicode character"))) };
+    read_with(text, Budget::default(), |reader| reader.document().map(Option::unwrap_or_default))
+}
+
+/// All documents of a file that are not empty, as a list.
+pub(crate) fn read_all(text: &str) -> Result<Value, Unreadable> {
+    let all = |reader: &mut Reader<'_>| {
+        std::iter::from_fn(|| reader.document().transpose()).filter(|document| !matches!(document, Ok(Value::Null))).collect()
+    };
+    read_with(text, Budget::of_file(text), all).map(|(documents, _)| documents)
+}
+
+fn read_with(text: &str, budget: Budget, take: fn(&mut Reader<'_>) -> Result<Value, Problem>) -> Result<(Value, Vec<String>), Unreadable> {
+    let body = text.as_bytes();
     let options = granit_parser::options! {
         flow_nesting_limit: DEPTH_MAX,
         block_nesting_limit: DEPTH_MAX,
@@ -36,14 +49,14 @@ pub(crate) fn read(body: &[u8]) -> Result<(Value, Vec<String>), Unreadable> {
     let events = Parser::new_from_str_with_options(text, options);
     let mut reader = Reader {
         events,
-        budget: Budget::default(),
+        budget,
         repeated: Budget::of_repetitions(),
         anchors: BTreeMap::new(),
         flow: 0,
         text,
         twice: Complaints::default(),
     };
-    match reader.document() {
+    match take(&mut reader) {
         Ok(value) => Ok((value, reader.twice.into_told())),
         Err(Problem::Excess(excess)) => Err(Unreadable::Excess(excess)),
         Err(Problem::Other(text)) => Err(Unreadable::Syntax(text)),
@@ -110,10 +123,10 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn document(&mut self) -> Result<Value, Problem> {
+    fn document(&mut self) -> Result<Option<Value>, Problem> {
         loop {
             match self.next()?.0 {
-                Event::StreamEnd => return Ok(Value::Null),
+                Event::StreamEnd => return Ok(None),
                 Event::DocumentStart(..) => break,
                 _ => {}
             }
@@ -122,7 +135,7 @@ impl<'a> Reader<'a> {
         let value = self.node(event, 0)?;
         // what follows the value must be the end, too
         self.next()?;
-        Ok(value)
+        Ok(Some(value))
     }
 
     fn node(&mut self, event: Event<'a>, depth: usize) -> Result<Value, Problem> {

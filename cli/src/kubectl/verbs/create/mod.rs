@@ -227,7 +227,7 @@ async fn from_files(session: &Session, args: &Args) -> anyhow::Result<()> {
     let dry_run = common.dry_run.parse()?;
     if let Some(path) = &args.raw {
         let Some(file) = args.files.filename.first() else { bail!("--raw needs a file") };
-        let text = if file == "-" { std::io::read_to_string(std::io::stdin())? } else { std::fs::read_to_string(file)? };
+        let text = if file == "-" { crate::text_file::read_from(std::io::stdin())? } else { crate::text_file::read(file)? };
         let request = Request {
             method: http::Method::POST,
             content_type: Some("application/json".to_owned()),
