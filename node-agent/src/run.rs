@@ -102,6 +102,7 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
         let http = reqwest::Client::builder()
             .tls_danger_accept_invalid_certs(true)
             .no_proxy()
+            .redirect(crate::kubelet::handler::redirects())
             .pool_max_idle_per_host(0)
             .build()
             .map_err(|e| AgentError::Directory { path: config.data_dir.clone(), source: std::io::Error::other(e) })?;

@@ -66,6 +66,23 @@ pub(crate) fn load_is_measured_and_scaled_for(scene: &Scene<'_>) -> Result<()> {
     ["/pods", "/stats/summary"].iter().try_for_each(|path| eventually("Forbidden", || scrape(&token, &node, path)))
 }
 
+/// A file is mounted onto a link to nothing, /dev is written to, and the probe is sent to where nothing answers.
+pub(crate) fn an_image_with_common_quirks_becomes_ready(scene: &Scene<'_>) -> Result<()> {
+    let context = tempfile::tempdir()?;
+    std::fs::write(context.path().join("Containerfile"), "FROM shop:1\nUSER 0\nRUN ln -s ../zones/utc /app/zone\n")?;
+    succeed(scene.cluster.trierarch(&["image", "build", "-t", "quirks:1"]).arg(context.path()))?;
+    scene.run("create configmap zone --from-literal=zone=UTC")?;
+    let script = r"grep UTC /app/zone && head -c 999999 /dev/zero >/dev/file && mkdir /tmp/cgi-bin && cd /tmp/cgi-bin &&
+        printf '#!/bin/sh\nprintf \047Status: 302 Found\r\nLocation: http://127.0.0.1:1/\r\n\r\n\047' >go && chmod +x go && httpd -f -h /tmp";
+    let mut quirky = pod("a", script, json!({"volumes": [{"name": "v", "configMap": {"name": "zone"}}]}));
+    let container = &mut quirky["spec"]["containers"][0];
+    container["image"] = "quirks:1".into();
+    container["volumeMounts"] = json!([{"name": "v", "subPath": "zone", "mountPath": "/app/zone"}]);
+    container["readinessProbe"] = json!({"httpGet": {"port": 80, "path": "/cgi-bin/go"}, "periodSeconds": 1});
+    scene.put("v1 Pod a", quirky)?;
+    scene.shows("get pod a", "1/1")
+}
+
 pub(crate) fn admission_checks_types_and_audits(scene: &Scene<'_>) -> Result<()> {
     let rule = json!({"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["podtemplates"]});
     let policy = json!({

@@ -236,8 +236,8 @@ fn parent_of<'p>(root: BorrowedFd<'_>, path: &'p Path) -> io::Result<(OwnedFd, &
     Ok((ensure_dir(root, parent, 0o755)?, name))
 }
 
-/// The file at `path` inside the root, made empty when missing.
-fn ensure_file(root: BorrowedFd<'_>, path: &Path) -> io::Result<OwnedFd> {
+/// The file at `path` inside the root, made empty when missing, also behind a link to nothing (`/etc/localtime`).
+fn ensure_file(root: BorrowedFd<'_>, path: &Path, links: u32) -> io::Result<OwnedFd> {
     match resolve(root, path, sys::O_PATH) {
         Err(error) if errno(&error) == NOT_FOUND => {}
         other => return other,
@@ -247,7 +247,13 @@ fn ensure_file(root: BorrowedFd<'_>, path: &Path) -> io::Result<OwnedFd> {
         Err(error) if errno(&error) != EXISTS => return Err(error),
         _ => {}
     }
-    resolve(root, path, sys::O_PATH)
+    match resolve(root, path, sys::O_PATH) {
+        Err(error) if errno(&error) == NOT_FOUND && links < LINKS_MAX => {
+            let target = std::fs::read_link(Path::new("/proc/self/fd").join(parent.as_raw_fd().to_string()).join(name))?;
+            ensure_file(root, &path.parent().unwrap_or(path).join(target), links + 1)
+        }
+        other => other,
+    }
 }
 
 fn is_dir(fd: BorrowedFd<'_>) -> io::Result<bool> {
@@ -259,7 +265,7 @@ fn is_dir(fd: BorrowedFd<'_>) -> io::Result<bool> {
 }
 
 fn attach(root: BorrowedFd<'_>, tree: BorrowedFd<'_>, dest: &Path) -> io::Result<()> {
-    let target = if is_dir(tree)? { ensure_dir(root, dest, 0o755)? } else { ensure_file(root, dest)? };
+    let target = if is_dir(tree)? { ensure_dir(root, dest, 0o755)? } else { ensure_file(root, dest, 0)? };
     sys::move_mount(tree, target.as_fd())
 }
 

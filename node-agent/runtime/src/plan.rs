@@ -122,7 +122,7 @@ fn steps(spec: &ContainerSpec, facts: &Facts<'_>) -> Result<Vec<Step>> {
         out.push(filesystem("proc", "/proc", &[], CAREFUL));
     }
     if !replaced("/dev") {
-        out.push(filesystem("tmpfs", "/dev", &[("mode", "0755"), ("size", "64k")], attr::NOSUID));
+        out.push(filesystem("tmpfs", "/dev", &[("mode", "0755"), ("size", "65536k")], attr::NOSUID));
         for (path, major, minor) in [
             ("/dev/null", 1, 3),
             ("/dev/zero", 1, 5),

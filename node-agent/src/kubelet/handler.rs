@@ -79,6 +79,15 @@ pub fn port(port: &IntOrString, container: &Container) -> Result<u16, PortError>
     })
 }
 
+/// A redirect to another host counts as a success and is not followed: the node may not reach an application's public name.
+pub(crate) fn redirects() -> reqwest::redirect::Policy {
+    reqwest::redirect::Policy::custom(|attempt| match attempt.previous() {
+        [first, ..] if first.host() != attempt.url().host() => attempt.stop(),
+        before if before.len() >= 10 => attempt.error("stopped after 10 redirects"),
+        _ => attempt.follow(),
+    })
+}
+
 /// Asks a web server.
 pub async fn http_get(
     context: &Context,
@@ -97,7 +106,12 @@ pub async fn http_get(
     let scheme = action.scheme.as_deref().unwrap_or("HTTP").to_lowercase();
     let path = action.path.as_deref().unwrap_or_default();
     let url = format!("{scheme}://{host}:{port}/{}", path.trim_start_matches('/'));
-    let mut request = context.http.get(&url).timeout(timeout).header("User-Agent", agent).header("Accept", "*/*");
+    let mut request = context.http.get(&url).timeout(timeout);
+    for (name, usual) in [("User-Agent", agent), ("Accept", "*/*")] {
+        if !action.http_headers.iter().flatten().any(|header| header.name.eq_ignore_ascii_case(name)) {
+            request = request.header(name, usual);
+        }
+    }
     for header in action.http_headers.iter().flatten() {
         request = request.header(header.name.as_str(), header.value.as_str());
     }

@@ -87,13 +87,18 @@ pub fn parse(line: &[u8]) -> Option<Line<'_>> {
 
 /// What of one line of the file goes to the reader.
 pub fn render(line: &[u8], options: &LogOptions, into: &mut Vec<u8>) {
+    render_next(line, options, &mut false, into);
+}
+
+/// The same for entry after entry: a long line has several, and one time.
+pub(super) fn render_next(line: &[u8], options: &LogOptions, goes_on: &mut bool, into: &mut Vec<u8>) {
     let Some(line) = parse(line) else { return };
     if let Some(since) = options.since
         && line.time.parse::<Timestamp>().is_ok_and(|time| time < since)
     {
         return;
     }
-    if options.timestamps {
+    if !std::mem::replace(goes_on, line.partial) && options.timestamps {
         into.extend_from_slice(line.time.as_bytes());
         into.push(b' ');
     }
@@ -214,5 +219,14 @@ mod tests {
         assert!(LogOptions::parse(&pairs(&[("tailLines", "x")]), Timestamp::UNIX_EPOCH).is_err());
         let ages = LogOptions::parse(&pairs(&[("sinceSeconds", "9223372036854775807")]), Timestamp::UNIX_EPOCH).unwrap();
         assert_eq!(ages.since, None);
+    }
+
+    #[test]
+    fn a_long_line_has_one_time() {
+        let (options, mut goes_on, mut out) = (LogOptions { timestamps: true, ..LogOptions::default() }, false, Vec::new());
+        ["1 stdout P a", "", "2 stdout F b", "3 stdout F c"]
+            .iter()
+            .for_each(|line| render_next(line.as_bytes(), &options, &mut goes_on, &mut out));
+        assert_eq!(out, b"1 ab\n3 c\n");
     }
 }

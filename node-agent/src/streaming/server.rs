@@ -523,11 +523,11 @@ async fn send_log(
         file.seek(std::io::SeekFrom::Start(start)).await?;
     }
     let mut buffer = vec![0; 64 * 1024];
-    let mut over = false;
+    let (mut over, mut goes_on) = (false, false);
     loop {
         let whole = pending.iter().rposition(|b| *b == b'\n').map_or(0, |at| at + 1);
         let mut out = Vec::new();
-        pending[..whole].split(|b| *b == b'\n').for_each(|line| logs::render(line, &options, &mut out));
+        pending[..whole].split(|b| *b == b'\n').for_each(|line| logs::render_next(line, &options, &mut goes_on, &mut out));
         pending.drain(..whole);
         if pending.len() > logs::LINE_BYTES_MAX {
             pending.clear();
