@@ -96,11 +96,12 @@ fn path_matches(pattern: &str, path: &str) -> bool {
 }
 
 fn resource_matches(pattern: &str, resource: &str, subresource: &str) -> bool {
-    if pattern == "*" {
+    // an access review may name the subresource within its resource
+    if pattern == "*" || (subresource.is_empty() && pattern == resource) {
         return true;
     }
     match pattern.split_once('/') {
-        None => subresource.is_empty() && pattern == resource,
+        None => false,
         Some(("*", sub)) => sub == subresource,
         Some((name, sub)) => name == resource && sub == subresource,
     }
@@ -350,6 +351,11 @@ mod tests {
     fn check(rule: &PolicyRule, method: &str, path: &str, expected: bool) {
         let info = RequestInfo::parse(method, path, &Options::default());
         assert_eq!(rule.covers(&info), expected, "{rule:?} {method} {path}");
+    }
+
+    #[test]
+    fn a_review_may_write_resource_and_subresource_as_one() {
+        assert!(resource_matches("pods/status", "pods/status", "") && !resource_matches("pods", "pods/status", ""));
     }
 
     #[test]
