@@ -22,6 +22,8 @@ pub struct Kubelet {
     workers: HashMap<String, Worker>,
     // Pods of earlier agents, by uid, until their workers start.
     recorded: HashMap<String, (Pod, PodRecord)>,
+    // Pods that are done with, while a finalizer or a late watch still shows them: a new worker would forget how they ended.
+    finished: HashSet<String>,
 }
 
 struct Worker {
@@ -37,7 +39,7 @@ impl Kubelet {
     /// A kubelet of the pods in `pods`, whose first list is complete.
     pub fn new(context: Arc<Context>, pods: Reflector<Pod>) -> Self {
         let recorded = read_records(&context);
-        Self { context, pods, workers: HashMap::new(), recorded }
+        Self { context, pods, workers: HashMap::new(), recorded, finished: HashSet::new() }
     }
 
     fn sync(&mut self, ctx: &mut ActorContext<Self>) {
@@ -55,6 +57,7 @@ impl Kubelet {
                         worker.version = pod.metadata.resource_version.clone();
                     }
                 }
+                None if self.finished.contains(&uid) => {}
                 None => {
                     let record = self.recorded.remove(&uid).map(|(_, record)| record);
                     let over = matches!(pod.status.as_ref().and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed"));
@@ -72,6 +75,7 @@ impl Kubelet {
                 }
             }
         }
+        self.finished.retain(|uid| present.contains(uid));
         // who came first is taken first
         fresh.sort_by_key(|(uid, pod)| (pod.metadata.creation_timestamp.as_ref().map(|time| time.0), uid.clone()));
         for (uid, pod) in fresh {
@@ -182,9 +186,8 @@ impl Handler<EvictPod> for Kubelet {
 impl Handler<WorkerFinished> for Kubelet {
     type Result = ();
 
-    fn handle(&mut self, finished: WorkerFinished, ctx: &mut Self::Context) {
+    fn handle(&mut self, finished: WorkerFinished, _: &mut Self::Context) {
         self.workers.remove(&finished.uid);
-        // A pod may have come back under the same uid only by a stale list; the next change decides.
-        let _ = ctx;
+        self.finished.insert(finished.uid);
     }
 }

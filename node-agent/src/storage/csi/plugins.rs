@@ -69,7 +69,8 @@ impl Plugins {
 
 /// Follows the directory for ever.
 pub(super) async fn follow(context: &Context) -> anyhow::Result<()> {
-    let directories = ["plugins_registry", "plugins", "pods"].map(|name| on_node(context, &format!("{KUBELET}/{name}")));
+    let directories = ["plugins_registry", "plugins", "pods", "device-plugins", "pod-resources"]
+        .map(|name| on_node(context, &format!("{KUBELET}/{name}")));
     directories.iter().try_for_each(std::fs::create_dir_all)?;
     let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
     inotify.add_watch(&directories[0], AddWatchFlags::IN_CREATE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE)?;
