@@ -68,7 +68,7 @@ build() {
     xargs -P "$(nproc)" -I{} sh -c '
       unit=$1; shift
       case $unit in */cold) level=-O0 ;; *) level=-O2 ;; esac
-      "$@" $level -c "$unit.cc" -o "$unit.o" || exit 255
+      GLIBC_TUNABLES=glibc.malloc.hugetlb=1 "$@" $level -c "$unit.cc" -o "$unit.o" || exit 255
       echo "rocksdb.sh: compiled ${unit##*/}" >&2' sh {} \
       "$compiler" "${flags[@]}" -I"$source" -I"$source/rocksdb/include" -I"$source/rocksdb" -I"$lz4"
   mkdir -p "$archive_dir"
