@@ -198,7 +198,7 @@ fn release_code_after_start() {
 }
 
 fn run(verb: Verb) -> anyhow::Result<()> {
-    if matches!(verb, Verb::Server(_) | Verb::Agent(_)) {
+    if matches!(verb, Verb::Server(_) | Verb::Agent(_) | Verb::Supervise(_)) {
         release_code_after_start();
     }
     match verb {

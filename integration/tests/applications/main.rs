@@ -46,6 +46,8 @@ fn main() -> Result<ExitCode> {
         traffic::a_site_answers_through_rollout_scaling_and_drain,
         storage::claims_that_cannot_be_served_say_why,
         storage::volumes_of_a_pod_come_and_go_with_it,
+        storage::the_last_of_many_quick_changes_reaches_a_volume,
+        storage::a_collector_finds_the_logs_of_its_node,
         csi::a_driver_that_dies_midway_is_asked_again,
         workloads::a_stateful_pod_leaves_a_hung_node_and_never_runs_twice,
         storage::a_database_keeps_what_it_acknowledged,

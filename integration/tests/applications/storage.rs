@@ -75,3 +75,35 @@ pub(crate) fn a_database_keeps_what_it_acknowledged(scene: &Scene<'_>) -> Result
     scene.run("delete statefulset/db pvc/data-db-0 --timeout=60s")?;
     all_are_removed(scene)
 }
+
+pub(crate) fn the_last_of_many_quick_changes_reaches_a_volume(scene: &Scene<'_>) -> Result<()> {
+    let names: Vec<String> = (0..40).map(|number| format!("map-{number}")).collect();
+    let volumes: Vec<_> = names.iter().map(|name| json!({"name": name, "configMap": {"name": name, "optional": true}})).collect();
+    scene.put("v1 Pod a", pod("a", "sleep 999", json!({"volumes": volumes})))?;
+    scene.shows("get pod a", "1/1")?;
+    let count = "exec a -- echo found $(ls /map-*/key | wc -l).";
+    for _ in 0..3 {
+        let map = |name| json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name, "namespace": scene.namespace}, "data": {"key": ""}});
+        scene.cluster.create(&json!({"apiVersion": "v1", "kind": "List", "items": names.iter().map(map).collect::<Vec<_>>()}))?;
+        scene.shows(count, "found 40.")?;
+        scene.run(&format!("delete --wait=false configmaps {}", names.join(" ")))?;
+        scene.shows(count, "found 0.")?;
+    }
+    Ok(())
+}
+
+pub(crate) fn a_collector_finds_the_logs_of_its_node(scene: &Scene<'_>) -> Result<()> {
+    let made: Vec<_> = ["/var/log/pods", "/var/log/containers"].into_iter().filter(|path| !std::path::Path::new(path).exists()).collect();
+    let spec = json!({"nodeName": "n1", "securityContext": {"runAsUser": 0}, "volumes": [{"name": "v", "hostPath": {"path": "/var/log"}}]});
+    let mut collector = pod("collector", "sleep 999", spec);
+    collector["spec"]["containers"][0]["volumeMounts"] = json!([{"name": "v", "mountPath": "/var/log", "readOnly": true}]);
+    scene.put("v1 Pod collector", collector)?;
+    scene.put("v1 Pod talker", pod("talker", "echo hello; sleep 999", json!({"nodeName": "n1"})))?;
+    let links = format!("/var/log/containers/talker_{}_c-*.log", scene.namespace);
+    scene.shows(&format!("exec collector -- cat {links}"), "stdout F hello")?;
+    scene.shows("exec collector -- touch /var/log/pods/file", "Read-only")?;
+    scene.run("delete pod talker")?;
+    scene.shows(&format!("exec collector -- echo {links}"), &links)?;
+    scene.run("delete pod collector")?;
+    Ok(made.into_iter().try_for_each(std::fs::remove_dir)?)
+}

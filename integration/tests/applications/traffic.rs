@@ -73,7 +73,21 @@ fn curl(words: &str) -> Result<String> {
 }
 
 pub(crate) fn a_site_answers_through_rollout_scaling_and_drain(scene: &Scene<'_>) -> Result<()> {
+    scene.put(
+        "apps/v1 StatefulSet db",
+        owner(pod("db", "exec redis-server --protected-mode no --save ''", json!({"nodeName": "n1"})), json!({})),
+    )?;
+    scene.put("v1 Service db", json!({"spec": {"selector": {"app": "db"}, "ports": [{"port": 6379}]}}))?;
+    scene.shows("exec db-0 -- redis-cli set page welcome", "OK")?;
+    // each page comes from the database
+    let script = r#"mkdir /tmp/cgi-bin; cd /tmp/cgi-bin; cat >index.cgi <<'END'
+#!/bin/sh
+page=$(redis-cli -h "$DB_SERVICE_HOST" get page) || printf 'Status: 500 No database\r\n'
+printf 'Content-Type: text/plain\r\n\r\n%s\n' "$page"
+END
+        chmod +x index.cgi; exec httpd -f -p 8080 -h /tmp"#;
     let mut template = web(json!({}));
+    template["spec"]["containers"][0]["command"][2] = script.into();
     template["spec"]["terminationGracePeriodSeconds"] = 3.into();
     scene.put("apps/v1 Deployment web", owner(template, json!({"replicas": 2})))?;
     scene.run("expose deployment web --type LoadBalancer --port 16692 --target-port http")?;

@@ -25,7 +25,7 @@ use super::observed::{Attempt, Finished, SandboxRecord, Waiting};
 use super::pod_actions::find_container;
 use super::probe::Outcome as Probed;
 use super::volumes::payload::PayloadInput;
-use super::{resources, runs, volumes};
+use super::{log_links, resources, runs, volumes};
 use crate::fence::{self, Fence};
 use crate::storage;
 use crate::{clock, threads};
@@ -458,7 +458,7 @@ fn make(context: &Context, pod: &Pod, container: &Container, making: &Making<'_>
             Some(running.ok_or_else(|| create_error(format!("target container {target:?} is not running")))?.id)
         }
     };
-    let spec = container_spec::build(&container_spec::Input {
+    let mut spec = container_spec::build(&container_spec::Input {
         pod,
         container,
         id: id.clone(),
@@ -474,6 +474,7 @@ fn make(context: &Context, pod: &Pod, container: &Container, making: &Making<'_>
         resolve_user: &|user| trierarch_runtime::users::resolve(&user_rootfs, user).map(|found| found.user),
     })
     .map_err(|e| config_error(e.0))?;
+    log_links::show(&context.config.data_dir, &mut spec.mounts).map_err(|e| create_error(format!("cannot show logs in /var/log: {e}")))?;
     let log_dir = context.log_dir(pod).join(&container.name);
     fs::create_dir_all(&log_dir).map_err(|e| create_error(format!("cannot create {}: {e}", log_dir.display())))?;
     let user = (
@@ -486,7 +487,8 @@ fn make(context: &Context, pod: &Pod, container: &Container, making: &Making<'_>
     if let Err(error) = context.images.store().mark_used(image, clock::system_now()) {
         tracing::debug!(%error, "Could not note the use of an image");
     }
-    context.runtime.create_container(&sandbox.id, spec).map_err(|e| create_error(e.to_string()))?;
+    let run = context.runtime.create_container(&sandbox.id, spec).map_err(|e| create_error(e.to_string()))?;
+    log_links::add(context, pod, &run.spec);
     Ok(Attempt {
         id,
         image_id: image.image_id(),
@@ -532,6 +534,7 @@ fn remove_files(context: &Context, pod: &Pod, name: &str, id: &str) -> Result<()
 
 /// Ends a run if need be and removes all that is left of it.
 pub fn forget(context: &Context, pod: &Pod, name: &str, run: &ContainerStatus) -> Result<(), EffectError> {
+    log_links::remove(context, pod, &run.spec);
     context.runtime.remove_container(&run.id).map_err(EffectError::RemoveContainer)?;
     remove_files(context, pod, name, &run.id)?;
     let Some((dir, file)) = run.log_path.as_ref().and_then(|path| Some((path.parent()?, path.file_name()?.to_str()?))) else {
@@ -721,12 +724,13 @@ pub async fn clean_up(context: &Arc<Context>, pod: &Arc<Pod>) -> Result<(), Effe
     let holder = Arc::clone(&context);
     let _turn = holder.turns.acquire().await;
     blocking(move || {
-        let containers: Vec<String> =
-            context.runtime.list_containers().into_iter().filter(|c| c.sandbox_id.starts_with(&prefix)).map(|c| c.id).collect();
+        let containers: Vec<ContainerStatus> =
+            context.runtime.list_containers().into_iter().filter(|c| c.sandbox_id.starts_with(&prefix)).collect();
+        containers.iter().for_each(|run| log_links::remove(&context, &pod, &run.spec));
         for sandbox in context.runtime.list_sandboxes().into_iter().filter(|s| s.id.starts_with(&prefix)) {
             context.runtime.remove_sandbox(&sandbox.id).map_err(EffectError::RemoveSandbox)?;
         }
-        for id in containers {
+        for ContainerStatus { id, .. } in containers {
             let writable = context.config.data_dir.join("containers").join(&id);
             remove_dir(&writable)?;
             context.images.store().unpin(&context.config.node_name, &id).map_err(EffectError::UnpinImage)?;

@@ -16,6 +16,7 @@ pub mod expand;
 pub mod handler;
 pub mod hosts;
 pub mod image_manager;
+pub(crate) mod log_links;
 pub mod messages;
 pub mod observed;
 pub mod pod_actions;

@@ -54,6 +54,8 @@ pub struct PodWorker {
     status_due: Option<Timestamp>,
     renew_at: Option<Timestamp>,
     refreshing: bool,
+    /// A source has changed since the refresh that is under way began.
+    is_stale: bool,
     wake: Option<SpawnHandle>,
     parent: Recipient<WorkerFinished>,
 }
@@ -83,6 +85,7 @@ impl PodWorker {
             status_due: None,
             renew_at: None,
             refreshing: false,
+            is_stale: false,
             wake: None,
             parent,
         }
@@ -292,6 +295,9 @@ impl PodWorker {
             EffectResult::Refreshed(renew_at) => {
                 self.refreshing = false;
                 self.renew_at = renew_at;
+                if self.is_stale {
+                    self.renew(ctx);
+                }
             }
         }
         self.drive(ctx);
@@ -432,13 +438,14 @@ impl PodWorker {
                 .flatten()
                 .any(|v| v.config_map.is_some() || v.secret.is_some() || v.projected.is_some() || v.downward_api.is_some())
         });
+        self.is_stale = self.refreshing;
         if !has_files || self.refreshing || !self.record.volumes_ready || self.vanished || self.live.cleaned {
             return;
         }
         if self.live.in_flight.contains(&EffectKey::CleanUp) {
             return;
         }
-        self.refreshing = true;
+        (self.refreshing, self.renew_at) = (true, None);
         let (context, pod, sources) = (Arc::clone(&self.context), Arc::clone(&self.pod), Arc::clone(&self.sources));
         let work = async move {
             let next = sources.renew_tokens(&context, &pod).await.unwrap_or_else(|error| {
@@ -483,6 +490,14 @@ impl PodWorker {
         })
     }
 
+    /// A container has ended for another image's sake. If that starts at once, the pod was never seen unready, as with Kubernetes.
+    fn is_between_images(&self) -> bool {
+        self.pod.spec.iter().flat_map(|spec| &spec.containers).any(|container| {
+            let attempt = self.record.containers.get(&container.name).and_then(|record| record.current.as_ref());
+            attempt.is_some_and(|attempt| !attempt.is_running() && attempt.asked_image.is_some() && attempt.asked_image != container.image)
+        })
+    }
+
     /// Sends the status if the API server has another one.
     fn report(&mut self, ctx: &mut ActorContext<Self>, now: Timestamp) {
         if self.vanished
@@ -500,7 +515,7 @@ impl PodWorker {
             self.status_due = None;
             return;
         };
-        if !pod_status::is_urgent(self.pod.status.as_ref(), &status) {
+        if !pod_status::is_urgent(self.pod.status.as_ref(), &status) || self.is_between_images() {
             let due = *self.status_due.get_or_insert(now + GATHER);
             if now < due {
                 return;

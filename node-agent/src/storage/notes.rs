@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::kubelet::context::Context;
+use crate::kubelet::log_links;
 
 /// Where drivers expect the kubelet's sockets and mounts.
 pub(super) const KUBELET: &str = "/var/lib/kubelet";
@@ -48,7 +49,7 @@ pub(super) struct Published {
 
 /// Where below the node's directory a well-known path of kubelets is. Several nodes can share a machine so, and manifests need no change.
 pub(super) fn moved(path: &str) -> Option<PathBuf> {
-    [(KUBELET, "kubelet"), ("/var/log/pods", "logs")]
+    [(KUBELET, "kubelet"), log_links::PODS, log_links::LINKS]
         .iter()
         .find_map(|(known, own)| Some(Path::new(own).join(Path::new(path).strip_prefix(known).ok()?)))
 }

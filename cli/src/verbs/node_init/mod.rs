@@ -53,6 +53,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let mut agent = Some(start(args)?);
     // Spec: proc(5): urgent data stands for a change of the mounts
     let mounts = File::open("/proc/self/mounts").context("cannot watch the node's mounts")?;
+    let _it_only_saves_memory = trierarch_runtime::sys::unmap_program();
     loop {
         let timeout = if agent.is_some() { PollTimeout::NONE } else { PollTimeout::try_from(RESTART_PAUSE).unwrap_or(PollTimeout::NONE) };
         let mut watched = [PollFd::new(descriptor.as_fd(), PollFlags::POLLIN), PollFd::new(mounts.as_fd(), PollFlags::POLLPRI)];

@@ -1,0 +1,74 @@
+//! What log collectors expect below `/var/log`: `pods`, and in `containers` a link for each run whose name says whose log it is.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use k8s_openapi::api::core::v1::Pod;
+use trierarch_runtime::ContainerSpec;
+use trierarch_runtime::spec::{Mount, MountKind};
+
+use super::context::Context;
+use super::runs;
+
+/// Each as collectors call it, and where it is below the node's directory.
+pub(crate) const PODS: (&str, &str) = ("/var/log/pods", "logs");
+pub(crate) const LINKS: (&str, &str) = ("/var/log/containers", "kubelet/containers");
+
+fn link(context: &Context, pod: &Pod, run: &ContainerSpec) -> PathBuf {
+    let [name, namespace, container] = [pod.metadata.name.as_ref(), pod.metadata.namespace.as_ref(), run.labels.get(runs::CONTAINER_NAME)]
+        .map(|word| word.map_or("", String::as_str));
+    // a file's name has 255 bytes at most
+    let rest = format!("_{namespace}_{container}-{}.log", run.id);
+    context.config.data_dir.join(LINKS.1).join(format!("{name:.*}{rest}", 255_usize.saturating_sub(rest.len())))
+}
+
+pub(super) fn add(context: &Context, pod: &Pod, run: &ContainerSpec) {
+    let log = Path::new(PODS.0).join(context.log_dir(pod).file_name().unwrap_or_default()).join(&run.log_path);
+    let made =
+        fs::create_dir_all(context.config.data_dir.join(LINKS.1)).and_then(|()| std::os::unix::fs::symlink(log, link(context, pod, run)));
+    if let Err(error) = made {
+        tracing::warn!(container = run.id, %error, "Could not link a log for collectors");
+    }
+}
+
+pub(super) fn remove(context: &Context, pod: &Pod, run: &ContainerSpec) {
+    if let Some(error) = fs::remove_file(link(context, pod, run)).err().filter(|error| error.kind() != io::ErrorKind::NotFound) {
+        tracing::warn!(container = run.id, %error, "Could not remove the link to a log");
+    }
+}
+
+/// Mounts the node's two directories into each mount of the machine's `/var/log`, which may be read-only and so needs the mount points.
+pub(super) fn show(data_dir: &Path, mounts: &mut Vec<Mount>) -> io::Result<()> {
+    for (known, own) in [PODS, LINKS] {
+        let inner: Vec<Mount> = mounts.iter().filter_map(|outer| within(outer, Path::new(known), data_dir.join(own))).collect();
+        for mount in inner {
+            if mounts.iter().all(|other| other.destination != mount.destination) {
+                fs::create_dir_all(known).and_then(|()| fs::create_dir_all(data_dir.join(own)))?;
+                mounts.push(mount);
+            }
+        }
+    }
+    mounts.sort_by_key(|mount| mount.destination.components().count());
+    Ok(())
+}
+
+/// `own` in the place of `known`, if `outer` shows the directory that holds that.
+fn within(outer: &Mount, known: &Path, own: PathBuf) -> Option<Mount> {
+    let mut kind = outer.kind.clone();
+    let MountKind::Bind { source, subpath: None, .. } = &mut kind else { return None };
+    let is_around = std::mem::replace(source, own) == known.parent()?;
+    is_around.then_some(Mount { destination: outer.destination.join(known.file_name()?), kind })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_mount_of_the_whole_directory_gets_the_logs() {
+        let inner = |outer| within(&outer, Path::new(PODS.0), "/node/logs".into());
+        assert_eq!(inner(Mount::bind("/var/log/", "/host")), Some(Mount::bind("/node/logs", "/host/pods")));
+        assert_eq!(inner(Mount::bind("/var/log", "/host").with_subpath("apt")), None);
+        assert_eq!(inner(Mount::bind("/var/log/apt", "/var/log")), None);
+    }
+}
