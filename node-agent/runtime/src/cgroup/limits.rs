@@ -53,9 +53,12 @@ pub(super) fn v1(resources: &Resources) -> Vec<Write> {
     out
 }
 
-/// `cpu.weight` of v1 shares: 2 is 1, 262144 is 10000, linear between.
+/// `cpu.weight` of v1 shares, as other runtimes have it: the least, the default and the most of one scale are those of the other, with a
+/// parabola between their logarithms. So a container that asks for one CPU weighs as much as a service of the machine.
+#[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it lies between 1 and 10,000")]
 fn weight(shares: u64) -> u64 {
-    1 + (shares.clamp(2, 262_144) - 2) * 9999 / 262_142
+    let doublings = f64::from(shares.clamp(2, 262_144) as u32).log2();
+    10_f64.powf((doublings - 1.0) * (doublings + 126.0) / 612.0).ceil() as u64
 }
 
 fn or_max(value: i64) -> String {
@@ -132,7 +135,7 @@ mod tests {
         );
         assert_eq!(
             lines(&v2(&resources)),
-            ["cpu.weight=39", "cpu.max=50000 100000", "memory.swap.max=0", "memory.max=67108864", "pids.max=max"]
+            ["cpu.weight=100", "cpu.max=50000 100000", "memory.swap.max=0", "memory.max=67108864", "pids.max=max"]
         );
         assert!(v1(&Resources::default()).is_empty() && v2(&Resources::default()).is_empty());
     }

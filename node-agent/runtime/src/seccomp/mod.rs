@@ -1,13 +1,12 @@
 //! System call filters: the default profile as data, OCI profiles as JSON, both compiled to BPF.
 //!
-//! seccompiler has one action for matches per filter, so a profile becomes one filter that allows, and one per other action; the kernel
+//! A filter has one action for matches, so a profile becomes one filter that allows, and one per other action; the kernel
 //! takes the strictest answer of all filters.
 
+mod filter;
 mod table;
 
-use std::collections::BTreeMap;
-
-use seccompiler::{BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule, TargetArch};
+use seccompiler::SeccompAction;
 use serde::Deserialize;
 
 use crate::error::{Error, Result};
@@ -15,6 +14,8 @@ use crate::spec::Seccomp;
 
 /// A filter as the kernel wants it, one instruction per number.
 pub(crate) type Program = Vec<u64>;
+
+const X86: &str = "SCMP_ARCH_X86";
 
 fn invalid(reason: impl std::fmt::Display) -> Error {
     Error::InvalidSpec { field: "seccomp", reason: reason.to_string() }
@@ -34,7 +35,15 @@ pub(crate) fn compile(seccomp: &Seccomp, bounding: u64) -> Result<Vec<Program>> 
 struct Profile {
     default_action: String,
     default_errno_ret: Option<u32>,
+    architectures: Option<Vec<String>>,
+    arch_map: Option<Vec<Architecture>>,
     syscalls: Vec<Group>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Architecture {
+    sub_architectures: Option<Vec<String>>,
 }
 
 #[derive(Debug, Default, Clone, Deserialize)]
@@ -90,38 +99,11 @@ fn action(name: &str, errno: Option<u32>) -> Result<SeccompAction> {
     })
 }
 
-fn condition(argument: &Argument) -> Result<SeccompCondition> {
-    let (operator, value) = match argument.op.as_str() {
-        "SCMP_CMP_EQ" => (SeccompCmpOp::Eq, argument.value),
-        "SCMP_CMP_NE" => (SeccompCmpOp::Ne, argument.value),
-        "SCMP_CMP_LT" => (SeccompCmpOp::Lt, argument.value),
-        "SCMP_CMP_LE" => (SeccompCmpOp::Le, argument.value),
-        "SCMP_CMP_GT" => (SeccompCmpOp::Gt, argument.value),
-        "SCMP_CMP_GE" => (SeccompCmpOp::Ge, argument.value),
-        "SCMP_CMP_MASKED_EQ" => (SeccompCmpOp::MaskedEq(argument.value), argument.value_two),
-        other => return Err(invalid(format!("unknown comparison {other:?}"))),
-    };
-    SeccompCondition::new(argument.index, SeccompCmpArgLen::Qword, operator, value).map_err(invalid)
-}
-
-/// System call numbers with the conditions under which they match; no conditions is always.
-type Rules = BTreeMap<i64, Vec<SeccompRule>>;
-
-fn add(rules: &mut Rules, number: i64, args: &[Argument]) -> Result<()> {
-    if args.is_empty() {
-        rules.insert(number, Vec::new());
-    } else if rules.get(&number).is_none_or(|list| !list.is_empty()) {
-        let conditions = args.iter().map(condition).collect::<Result<Vec<_>>>()?;
-        rules.entry(number).or_default().push(SeccompRule::new(conditions).map_err(invalid)?);
-    }
-    Ok(())
-}
-
 fn compile_profile(profile: &Profile, bounding: u64) -> Result<Vec<Program>> {
     let default = action(&profile.default_action, profile.default_errno_ret)?;
     // Whatever a rule names passes the first filter; rules with another action than "allow" then have filters of their own.
-    let mut named = Rules::new();
-    let mut others: Vec<(SeccompAction, Rules)> = Vec::new();
+    let mut named = Vec::new();
+    let mut others: Vec<(SeccompAction, Vec<&Group>)> = Vec::new();
     for group in &profile.syscalls {
         let wanted = group.includes.as_ref().is_none_or(|includes| includes.holds(bounding, false));
         let unwanted = group.excludes.as_ref().is_some_and(|excludes| excludes.holds(bounding, true));
@@ -129,36 +111,27 @@ fn compile_profile(profile: &Profile, bounding: u64) -> Result<Vec<Program>> {
             continue;
         }
         let act = action(&group.action, group.errno_ret)?;
-        let args = group.args.as_deref().unwrap_or_default();
-        // A system call that this kernel's headers do not know can not be made by number either.
-        for number in group.names.iter().chain(&group.name).filter_map(|name| table::number(name)) {
-            add(&mut named, number, args)?;
-            if act == SeccompAction::Allow || act == default {
-                continue;
-            }
-            let at = others.iter().position(|(other, _)| *other == act).unwrap_or_else(|| {
-                others.push((act.clone(), Rules::new()));
-                others.len() - 1
-            });
-            add(&mut others[at].1, number, args)?;
+        if act == default {
+            continue;
+        }
+        named.push(group);
+        match others.iter_mut().find(|(other, _)| *other == act) {
+            Some((_, groups)) => groups.push(group),
+            None if act == SeccompAction::Allow => {}
+            None => others.push((act, vec![group])),
         }
     }
+    let mut architectures =
+        profile.architectures.iter().chain(profile.arch_map.iter().flatten().flat_map(|map| &map.sub_architectures)).flatten();
+    let with_32 = cfg!(target_arch = "x86_64") && architectures.any(|name| name == X86);
     let mut programs = Vec::new();
     if default != SeccompAction::Allow {
-        programs.push(build(named, default, SeccompAction::Allow)?);
+        programs.push(filter::build(&named, with_32, &default, &SeccompAction::Allow)?);
     }
-    for (act, rules) in others {
-        programs.push(build(rules, SeccompAction::Allow, act)?);
+    for (act, groups) in others {
+        programs.push(filter::build(&groups, with_32, &SeccompAction::Allow, &act)?);
     }
     Ok(programs)
-}
-
-fn build(rules: Rules, mismatch: SeccompAction, matching: SeccompAction) -> Result<Program> {
-    let arch: TargetArch = std::env::consts::ARCH.try_into().map_err(invalid)?;
-    let filter = SeccompFilter::new(rules, mismatch, matching, arch).map_err(invalid)?;
-    let program: BpfProgram = filter.try_into().map_err(|error: seccompiler::BackendError| invalid(error))?;
-    let word = |i: &seccompiler::sock_filter| u64::from(i.code) | u64::from(i.jt) << 16 | u64::from(i.jf) << 24 | u64::from(i.k) << 32;
-    Ok(program.iter().map(word).collect())
 }
 
 /// The default profile for a process with these capabilities.
@@ -171,12 +144,16 @@ fn default_profile(bounding: u64) -> Profile {
     };
     let has = |cap: caps::Capability| bounding & cap.bitmask() != 0;
     let compare = |index, value, value_two, op: &str| Argument { index, value, value_two, op: op.to_owned() };
-    let mut syscalls = vec![group(table::ALLOWED, Vec::new())];
+    let allowed: Vec<&str> = [table::ALLOWED, table::ALLOWED_32].into_iter().flat_map(str::split_whitespace).collect();
+    let mut syscalls = vec![group(&allowed, Vec::new())];
     for persona in [0x0, 0x8, 0x2_0000, 0x2_0008, 0xffff_ffff] {
         syscalls.push(group(&["personality"], vec![compare(0, persona, 0, "SCMP_CMP_EQ")]));
     }
-    // Virtual machine sockets reach the host.
-    syscalls.push(group(&["socket"], vec![compare(0, 40, 0, "SCMP_CMP_NE")]));
+    // AF_ALG leads into the kernel's ciphers, AF_VSOCK to the host. With a bound, as the kernel ignores the upper half of the argument.
+    syscalls.push(group(
+        &["socket"],
+        vec![compare(0, 38, 0, "SCMP_CMP_NE"), compare(0, 40, 0, "SCMP_CMP_NE"), compare(0, 256, 0, "SCMP_CMP_LT")],
+    ));
     for (cap, names) in table::BY_CAPABILITY {
         if has(*cap) {
             syscalls.push(group(names, Vec::new()));
@@ -187,7 +164,13 @@ fn default_profile(bounding: u64) -> Profile {
         syscalls.push(group(&["clone"], vec![compare(0, 0x7e02_0000, 0, "SCMP_CMP_MASKED_EQ")]));
         syscalls.push(Group { action: "SCMP_ACT_ERRNO".to_owned(), errno_ret: Some(38), ..group(&["clone3"], Vec::new()) });
     }
-    Profile { default_action: "SCMP_ACT_ERRNO".to_owned(), default_errno_ret: Some(1), syscalls }
+    Profile {
+        default_action: "SCMP_ACT_ERRNO".to_owned(),
+        default_errno_ret: Some(1),
+        architectures: Some(vec![X86.to_owned()]),
+        arch_map: None,
+        syscalls,
+    }
 }
 
 #[cfg(test)]
@@ -200,12 +183,6 @@ mod tests {
             let programs = compile(&Seccomp::RuntimeDefault, bounding).unwrap();
             assert!(programs.iter().all(|program| program.len() <= 4096), "{:?}", programs.iter().map(Vec::len).collect::<Vec<_>>());
         }
-    }
-
-    #[test]
-    fn names_have_numbers() {
-        assert_eq!(table::ALLOWED.iter().find(|name| table::number(name).is_none() && cfg!(target_arch = "x86_64")), None);
-        assert_eq!((table::number("read"), table::number("nonsense")), (Some(libc::SYS_read), None));
     }
 
     #[test]

@@ -1,0 +1,164 @@
+//! One filter: for each architecture ranges of numbers, then what seccompiler makes of the rules that look at arguments.
+//!
+//! `Spec:` seccomp(2), and the kernel's `networking/filter.rst` for the instructions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use seccompiler::{BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule};
+
+use super::{Argument, Group, Program, invalid};
+use crate::error::Result;
+
+const LOAD: u16 = 0x20;
+const SKIP: u16 = 0x05;
+const IF_EQUAL: u16 = 0x15;
+const IF_ABOVE: u16 = 0x25;
+const IF_AT_LEAST: u16 = 0x35;
+const RETURN: u16 = 0x06;
+/// `AUDIT_ARCH_*`.
+const NATIVE: u32 = if cfg!(target_arch = "x86_64") { 0xc000_003e } else { 0xc000_00b7 };
+const I386: u32 = 0x4000_0003;
+/// Above it are the calls of the x32 ABI, which would pass by every rule.
+const NUMBER_MAX: u32 = 0x3fff_ffff;
+
+fn instruction(code: u16, operand: u32, skip_if_true: u8, skip_if_false: u8) -> u64 {
+    u64::from(code) | u64::from(skip_if_true) << 16 | u64::from(skip_if_false) << 24 | u64::from(operand) << 32
+}
+
+fn answer(action: &SeccompAction) -> u64 {
+    instruction(RETURN, action.clone().into(), 0, 0)
+}
+
+fn number(architecture: u32, name: &str) -> Option<u32> {
+    let native = |name: &str| name.parse::<syscalls::Sysno>().ok().map(|call| call.id());
+    let found = match name {
+        _ if architecture == I386 => name.parse::<syscalls::x86::Sysno>().ok().map(|call| call.id()),
+        "newfstatat" => native(name).or_else(|| native("fstatat")),
+        _ => native(name),
+    };
+    found.map(i32::cast_unsigned)
+}
+
+fn condition(architecture: u32, argument: &Argument) -> Result<SeccompCondition> {
+    let (operator, value) = match argument.op.as_str() {
+        "SCMP_CMP_EQ" => (SeccompCmpOp::Eq, argument.value),
+        "SCMP_CMP_NE" => (SeccompCmpOp::Ne, argument.value),
+        "SCMP_CMP_LT" => (SeccompCmpOp::Lt, argument.value),
+        "SCMP_CMP_LE" => (SeccompCmpOp::Le, argument.value),
+        "SCMP_CMP_GT" => (SeccompCmpOp::Gt, argument.value),
+        "SCMP_CMP_GE" => (SeccompCmpOp::Ge, argument.value),
+        "SCMP_CMP_MASKED_EQ" => (SeccompCmpOp::MaskedEq(argument.value), argument.value_two),
+        other => return Err(invalid(format!("unknown comparison {other:?}"))),
+    };
+    let width = if architecture == I386 { SeccompCmpArgLen::Dword } else { SeccompCmpArgLen::Qword };
+    SeccompCondition::new(argument.index, width, operator, value).map_err(invalid)
+}
+
+pub(super) fn build(groups: &[&Group], with_32: bool, mismatch: &SeccompAction, matching: &SeccompAction) -> Result<Program> {
+    let mut program = vec![instruction(LOAD, 4, 0, 0)];
+    for architecture in [NATIVE].into_iter().chain(with_32.then_some(I386)) {
+        let part = part(architecture, groups, mismatch, matching)?;
+        program.extend([instruction(IF_EQUAL, architecture, 1, 0), instruction(SKIP, part.len().try_into().map_err(invalid)?, 0, 0)]);
+        program.extend(part);
+    }
+    program.push(answer(&SeccompAction::KillProcess));
+    Ok(program)
+}
+
+fn part(architecture: u32, groups: &[&Group], mismatch: &SeccompAction, matching: &SeccompAction) -> Result<Program> {
+    let (mut always, mut sometimes, mut newest) = (BTreeSet::new(), BTreeMap::<i64, Vec<SeccompRule>>::new(), 0);
+    for group in groups {
+        let conditions = group.args.iter().flatten().map(|argument| condition(architecture, argument)).collect::<Result<Vec<_>>>()?;
+        for number in group.names.iter().chain(&group.name).filter_map(|name| number(architecture, name)) {
+            newest = newest.max(number);
+            if conditions.is_empty() {
+                always.insert(number);
+            } else {
+                sometimes.entry(number.into()).or_default().push(SeccompRule::new(conditions.clone()).map_err(invalid)?);
+            }
+        }
+    }
+    // a call that is newer than the profile is said not to exist, so that programs fall back on an older one
+    let last = if matches!(mismatch, SeccompAction::Errno(_)) { newest } else { NUMBER_MAX };
+    let mut part =
+        vec![instruction(LOAD, 0, 0, 0), instruction(IF_ABOVE, last, 0, 1), answer(&SeccompAction::Errno(libc::ENOSYS.cast_unsigned()))];
+    for range in Vec::from_iter(always).chunk_by(|one, next| one + 1 == *next) {
+        part.extend([instruction(IF_AT_LEAST, range[0], 0, 2), instruction(IF_ABOVE, range[range.len() - 1], 1, 0), answer(matching)]);
+    }
+    let filter = SeccompFilter::new(sometimes, mismatch.clone(), matching.clone(), std::env::consts::ARCH.try_into().map_err(invalid)?);
+    let rest = filter.and_then(BpfProgram::try_from).map_err(invalid)?;
+    // its first three instructions look at the architecture
+    part.extend(rest.iter().skip(3).map(|own| instruction(own.code, own.k, own.jt, own.jf)));
+    Ok(part)
+}
+
+#[cfg(test)]
+#[cfg(target_arch = "x86_64")]
+mod tests {
+    use SeccompAction::{Allow, Errno, KillProcess};
+
+    use super::super::{compile, table};
+    use super::*;
+    use crate::spec::Seccomp;
+
+    /// Plays the kernel: the strictest answer of all filters must be the expected one.
+    #[track_caller]
+    fn check(programs: &[Program], architecture: u32, call: &str, argument: u64, expected: SeccompAction) {
+        let call_number = number(architecture, call).unwrap_or_else(|| call.parse().expect(call));
+        let data = [call_number.into(), architecture.into(), 0, 0, argument & 0xffff_ffff, argument >> 32];
+        let run = |program: &Program| {
+            let (mut at, mut held) = (0, 0);
+            loop {
+                let ([code, _, yes, no, ..], operand) = (program[at].to_le_bytes(), program[at] >> 32);
+                let branch = |holds| usize::from(if holds { yes } else { no });
+                at += 1;
+                match u16::from(code) {
+                    LOAD => held = data[usize::try_from(operand).unwrap() / 4],
+                    0x54 => held &= operand,
+                    SKIP => at += usize::try_from(operand).unwrap(),
+                    IF_EQUAL => at += branch(held == operand),
+                    IF_ABOVE => at += branch(held > operand),
+                    IF_AT_LEAST => at += branch(held >= operand),
+                    RETURN => return u32::try_from(operand).unwrap(),
+                    other => panic!("instruction {other:x}"),
+                }
+            }
+        };
+        assert_eq!(programs.iter().map(run).min_by_key(|answer| answer.cast_signed()), Some(expected.into()), "{call}({argument})");
+    }
+
+    #[test]
+    fn the_default_allows_what_it_names_and_nothing_else() {
+        let programs = compile(&Seccomp::RuntimeDefault, 0).unwrap();
+        table::ALLOWED.split_whitespace().for_each(|call| check(&programs, NATIVE, call, 0, Allow));
+        table::ALLOWED_32.split_whitespace().for_each(|call| check(&programs, I386, call, 0, Allow));
+        let named = format!("{} {} socket personality clone clone3", table::ALLOWED, table::ALLOWED_32);
+        for architecture in [NATIVE, I386] {
+            let others = syscalls::Sysno::iter().filter(|call| call.id() < 466).map(|call| call.name());
+            for call in others.filter(|call| number(architecture, call).is_some() && !named.split_whitespace().any(|name| name == *call)) {
+                check(&programs, architecture, call, 0, Errno(1));
+            }
+            for (call, argument, expected) in [
+                ("socket", 2, Allow),
+                ("socket", 38, Errno(1)),
+                ("socket", 0x1_0000_0028, Errno(1)),
+                ("clone", 17, Allow),
+                ("clone", 0x1000_0000, Errno(1)),
+                ("clone3", 0, Errno(38)),
+                ("999", 0, Errno(38)),
+            ] {
+                check(&programs, architecture, call, argument, expected);
+            }
+        }
+    }
+
+    #[test]
+    fn a_rule_that_repeats_the_default_does_not_allow() {
+        let json = r#"{"defaultAction": "SCMP_ACT_ERRNO", "syscalls": [
+            {"names": ["mkdir"], "action": "SCMP_ACT_ERRNO"}, {"names": ["rmdir"], "action": "SCMP_ACT_ALLOW"}]}"#;
+        let programs = compile(&Seccomp::Profile(json.to_owned()), 0).unwrap();
+        check(&programs, NATIVE, "mkdir", 0, Errno(1));
+        check(&programs, NATIVE, "rmdir", 0, Allow);
+        check(&programs, I386, "rmdir", 0, KillProcess);
+    }
+}
