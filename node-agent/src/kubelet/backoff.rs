@@ -54,6 +54,13 @@ impl<K: Eq + Hash + Clone> Backoff<K> {
         now + wait.length
     }
 
+    /// Records a container's restart. Only the time until it `ended` counts as good behaviour, not the wait after that.
+    pub(crate) fn restarted(&mut self, key: K, ended: Timestamp, now: Timestamp) {
+        let Limits { first, most } = self.limits;
+        let recent = self.get(&key).filter(|wait| ended.duration_since(wait.since) <= most * 2);
+        self.waits.insert(key, Wait { length: recent.map_or(first, |wait| (wait.length * 2).min(most)), since: now });
+    }
+
     /// The wait that still holds at `now`, if any, measured from `event` (for containers: when the last one finished).
     pub fn holds(&self, key: &K, event: Timestamp, now: Timestamp) -> Option<Wait> {
         self.waits.get(key).copied().filter(|wait| now < event + wait.length)
@@ -95,6 +102,19 @@ mod tests {
         now += SignedDuration::from_secs(601);
         assert_eq!(backoff.failed("c", now).duration_since(now).as_secs(), 10);
         assert_eq!(backoff.waits.len(), 1, "what never comes back is forgotten");
+    }
+
+    #[test]
+    fn only_a_run_of_ten_minutes_starts_afresh() {
+        let (mut backoff, mut now, mut wait) = (Backoff::new(KUBELET), Timestamp::UNIX_EPOCH, SignedDuration::ZERO);
+        let lengths = [9, 9, 9, 9, 9, 9, 9, 11].map(|minutes| {
+            let ended = now + SignedDuration::from_mins(minutes);
+            now = ended + wait;
+            backoff.restarted("c", ended, now);
+            wait = backoff.get(&"c").unwrap().length;
+            wait.as_secs()
+        });
+        assert_eq!(lengths, [10, 20, 40, 80, 160, 300, 300, 10]);
     }
 
     #[test]

@@ -357,7 +357,8 @@ pub async fn start_container(
     {
         context.events.pod(pod, Some(name), true, "FailedPostStartHook", "PostStartHook failed");
         tracing::info!(container = name, %error, "Ended a container whose postStart hook failed");
-        kill(context, pod, name, &made.id, 30, "FailedPostStartHook", sandbox).await;
+        let grace = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
+        kill(context, pod, name, &made.id, grace, "FailedPostStartHook", sandbox).await;
     }
     Started::Yes(Box::new(made))
 }

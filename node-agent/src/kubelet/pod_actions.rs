@@ -294,10 +294,11 @@ fn keep(spec: &PodSpec, container: &Container, input: &Input<'_>, plan: &mut Pla
         None => start(container, input, plan),
         Some(attempt) if attempt.is_running() => {
             if let Some(message) = input.live.condemned.get(&container.name) {
-                let grace = [&container.liveness_probe, &container.startup_probe]
-                    .into_iter()
-                    .flatten()
-                    .find_map(|p| p.termination_grace_period_seconds)
+                let is_starting = input.live.probed.get(&container.name).is_some_and(|probed| !probed.started);
+                let failed = if is_starting { &container.startup_probe } else { &container.liveness_probe };
+                let grace = failed
+                    .as_ref()
+                    .and_then(|probe| probe.termination_grace_period_seconds)
                     .or(spec.termination_grace_period_seconds)
                     .unwrap_or(30);
                 plan.actions.push(Action::KillContainer {

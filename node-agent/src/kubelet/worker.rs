@@ -172,7 +172,8 @@ impl PodWorker {
             }
             Action::StartContainer { name, attempt } => {
                 if attempt > 0 {
-                    self.backoff.failed(name.clone(), clock::now());
+                    let ended = self.record.containers.get(&name).and_then(|record| record.finished()?.finished_at);
+                    self.backoff.restarted(name.clone(), ended.unwrap_or_else(clock::now), clock::now());
                 }
                 self.live.restart_at.remove(&name);
                 let (sandbox, sources) = (self.sandbox(), Arc::clone(&self.sources));

@@ -213,6 +213,12 @@ fn the_active_deadline_fails_the_pod() {
 fn a_condemned_container_is_killed_with_the_probes_grace() {
     let spec = json!({"containers": [{"name": "a", "livenessProbe": {"terminationGracePeriodSeconds": 3}}]});
     Case::new(spec).running("a").with(|c| drop(c.live.condemned.insert("a".into(), "m".into()))).check(&["kill a 3"]);
+    let spec = json!({"containers": [{"name": "a", "livenessProbe": {}, "startupProbe": {"terminationGracePeriodSeconds": 3}}]});
+    for (started, action) in [(false, "kill a 3"), (true, "kill a 30")] {
+        let case =
+            Case::new(spec.clone()).running("a").with(|c| c.live.probed.extend([("a".to_owned(), Probed { started, ready: false })]));
+        case.with(|c| drop(c.live.condemned.insert("a".into(), "m".into()))).check(&[action]);
+    }
 }
 
 #[test]
