@@ -80,7 +80,13 @@ pub(crate) fn an_image_with_common_quirks_becomes_ready(scene: &Scene<'_>) -> Re
     container["volumeMounts"] = json!([{"name": "v", "subPath": "zone", "mountPath": "/app/zone"}]);
     container["readinessProbe"] = json!({"httpGet": {"port": 80, "path": "/cgi-bin/go"}, "periodSeconds": 1});
     scene.put("v1 Pod a", quirky)?;
-    scene.shows("get pod a", "1/1")
+    scene.shows("get pod a", "1/1")?;
+    // its first line is out before anybody attaches
+    let run = format!("kubectl -n {} run b --rm -i --quiet --restart=Never --image=shop:1 --command -- sh -c", scene.namespace);
+    let mut own = scene.cluster.trierarch(&run.split(' ').collect::<Vec<_>>());
+    let said = succeed(own.arg("echo one; cat; echo two").env("KUBECONFIG", scene.cluster.data_dir().join("kubeconfig")))?;
+    ensure!(said.split_whitespace().eq(["one", "two"]), "{said}");
+    Ok(())
 }
 
 pub(crate) fn admission_checks_types_and_audits(scene: &Scene<'_>) -> Result<()> {

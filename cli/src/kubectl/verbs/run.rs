@@ -224,8 +224,18 @@ pub async fn run(session: &Session, args: RunArgs) -> anyhow::Result<()> {
 async fn attached(session: &Session, args: &RunArgs, pod: &Value) -> anyhow::Result<()> {
     let timeout = duration::parse(&args.pod_running_timeout)?.max(Duration::from_secs(1));
     let pod = pods::until_running(session, pod, timeout, true).await?;
-    let mut ended_already = pod["status"]["phase"] != "Running";
-    if !ended_already {
+    let is_running = pod["status"]["phase"] == "Running";
+    // what it has said before anybody could attach. Who may attach need not have the right to read logs
+    let log = format!("/api/v1/namespaces/{}/pods/{}/log?container={}", session.namespace, args.name, args.name);
+    let early = match session.send(Request::get(log.clone())).await {
+        Err(error) if is_running => {
+            note(format!("warning: couldn't fetch pre-attach logs: {error:#}"));
+            Vec::new()
+        }
+        answer => answer?.body.to_vec(),
+    };
+    crate::kubectl::output::emit_bytes(&early)?;
+    if is_running {
         let mut tty = args.tty;
         if tty && !terminal::is_terminal() {
             note("Unable to use a TTY - input is not a terminal or the right kind of file");
@@ -248,13 +258,9 @@ async fn attached(session: &Session, args: &RunArgs, pod: &Value) -> anyhow::Res
                 return Err(error);
             }
             note(format!("warning: couldn't attach to pod/{}, falling back to streaming logs: {error:#}", args.name));
-            ended_already = true;
+            let whole = session.send(Request::get(log)).await?.body;
+            crate::kubectl::output::emit_bytes(whole.strip_prefix(&early[..]).unwrap_or(&whole))?;
         }
-    }
-    if ended_already {
-        // it ended before anybody could attach: its log is what it had to say
-        let path = format!("/api/v1/namespaces/{}/pods/{}/log?container={}", session.namespace, args.name, args.name);
-        crate::kubectl::output::emit_bytes(&session.send(Request::get(path)).await?.body)?;
     }
     if args.restart != "Never" {
         return Ok(());
