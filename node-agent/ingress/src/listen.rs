@@ -23,7 +23,7 @@ const CONNECTIONS_MAX: u32 = 16_384;
 const FIRST_WITHIN: Duration = Duration::from_secs(10);
 /// and for each further head, or the answer to a ping.
 const NEXT_WITHIN: Duration = Duration::from_secs(75);
-const HEAD_BYTES_MAX: u32 = 64 << 10;
+pub(crate) const HEAD_BYTES_MAX: u32 = 64 << 10;
 
 /// Serves until `stop`, and returns when the requests that were under way then are answered.
 pub(crate) async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, proxy: Arc<Proxy>, stop: CancellationToken) {

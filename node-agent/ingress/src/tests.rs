@@ -104,7 +104,10 @@ async fn a_dead_endpoint_is_passed_over() {
 async fn headers_without_end_are_cut_off_whether_fast_or_slow() {
     let address = start(false).await.2;
     let [mut fast, mut slow] = [TcpStream::connect(address).await.unwrap(), TcpStream::connect(address).await.unwrap()];
-    assert!(say(&mut fast, &format!("GET / HTTP/1.1\r\n{}", "a: b\r\n".repeat(200)), "\r\n").await.contains("431"));
+    // no more than is read: what is left would reset the connection
+    let head: String =
+        "GET / HTTP/1.1\r\n".chars().chain("a: b\r\n".chars().cycle()).take(crate::listen::HEAD_BYTES_MAX as usize).collect();
+    assert!(say(&mut fast, &head, "\r\n").await.contains("431"));
     slow.write_all(b"GET / HTTP/1.1\r\na: b\r\n").await.unwrap();
     assert!(tokio::time::timeout(std::time::Duration::from_secs(60), slow.read_u8()).await.unwrap().is_err());
 }

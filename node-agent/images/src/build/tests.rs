@@ -237,7 +237,7 @@ async fn problems_name_file_and_line() {
 #[tokio::test]
 async fn heredocs_and_inherited_settings_work() {
     let world = World::new(
-        "FROM scratch AS base\nENV A=1\nCMD [\"base\"]\nARG X=lost\nFROM base\nCOPY <<one <<\"two\" /etc/\n{\"A\": \"$A\"}\none\n\"$A\"\ntwo\nLABEL x=\"$X\"\nENTRYPOINT [\"e\"]\n",
+        "FROM scratch AS base\nENV A=1\nCMD [\"base\"]\nARG X=kept\nFROM base\nCOPY <<one <<\"two\" /etc/\n{\"A\": \"$A\"}\none\n\"$A\"\ntwo\nLABEL x=\"$X\"\nENTRYPOINT [\"e\"]\n",
         &[],
     );
     let image = world.build().await.unwrap();
@@ -247,7 +247,7 @@ async fn heredocs_and_inherited_settings_work() {
     });
     let config = world.config(&image);
     assert_eq!((&config["config"]["Cmd"], &config["config"]["Entrypoint"]), (&Value::Null, &json!(["e"])));
-    assert_eq!(config["config"]["Labels"]["x"], "", "an argument ends with its stage");
+    assert_eq!(config["config"]["Labels"]["x"], "kept", "a stage has the arguments of the one that it begins with");
 }
 
 /// Leaves nothing of a test's runtime on the machine, also when the test fails.
