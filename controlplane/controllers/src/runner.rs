@@ -50,10 +50,6 @@ pub trait Controller: Send + Sync + 'static {
     fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>);
     /// Reads and decides. Pure but for what the controller remembers of earlier observations.
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan;
-    /// How long a key gathers changes after a decision that took so long.
-    fn rest(&self, _deciding: Duration) -> Duration {
-        Duration::ZERO
-    }
 }
 
 /// The queue that the dispatcher fills and the runner empties.
@@ -100,10 +96,7 @@ impl Runner {
             let view = self.cluster.snapshot();
             let context = Context { view: &*view, now, failure: self.failures.get(&key) };
             match catch_unwind(AssertUnwindSafe(|| self.controller.decide(&key, &context))) {
-                Ok(plan) => {
-                    let rest = self.controller.rest((self.clock)().duration_since(now).try_into().unwrap_or_default());
-                    self.start(key, plan, rest, ctx);
-                }
+                Ok(plan) => self.start(key, plan, ctx),
                 Err(panic) => {
                     let text = panic
                         .downcast_ref::<String>()
@@ -126,9 +119,9 @@ impl Runner {
         self.set_timer(ctx);
     }
 
-    fn start(&mut self, key: ObjectKey, plan: Plan, rest: Duration, ctx: &mut ActorShell<Self>) {
+    fn start(&mut self, key: ObjectKey, plan: Plan, ctx: &mut ActorShell<Self>) {
         let requeue_after = plan.requeue_after;
-        if plan.is_empty() && rest.is_zero() {
+        if plan.is_empty() {
             self.finish(&key, requeue_after, Outcome::Done);
             return;
         }
@@ -142,13 +135,7 @@ impl Runner {
         );
         self.in_flight += 1;
         let (cluster, recorder) = (Arc::clone(&self.cluster), self.recorder.clone());
-        let work = async move {
-            let outcome = perform(&cluster, &recorder, plan).await;
-            if !rest.is_zero() {
-                tokio::time::sleep(rest).await;
-            }
-            outcome
-        };
+        let work = async move { perform(&cluster, &recorder, plan).await };
         ctx.spawn(work.into_actor(self).map(move |outcome, runner, ctx| {
             runner.in_flight -= 1;
             runner.finish(&key, requeue_after, outcome);

@@ -44,22 +44,21 @@ impl Kubelet {
 
     fn sync(&mut self, ctx: &mut ActorContext<Self>) {
         let objects = self.pods.objects();
-        let (known, mut met) = (self.workers.len(), 0);
+        let mut present = HashSet::new();
         let mut fresh: Vec<(String, Arc<Pod>)> = Vec::new();
         for pod in objects.values() {
-            let Some(uid) = &pod.metadata.uid else { continue };
-            match self.workers.get_mut(uid) {
+            let Some(uid) = pod.metadata.uid.clone() else { continue };
+            present.insert(uid.clone());
+            match self.workers.get_mut(&uid) {
                 Some(worker) => {
-                    met += 1;
                     if worker.version != pod.metadata.resource_version
                         && worker.address.try_send(WorkerEvent::PodChanged(Arc::clone(pod))).is_ok()
                     {
                         worker.version = pod.metadata.resource_version.clone();
                     }
                 }
-                None if self.finished.contains(uid) => {}
+                None if self.finished.contains(&uid) => {}
                 None => {
-                    let uid = uid.clone();
                     let record = self.recorded.remove(&uid).map(|(_, record)| record);
                     let over = matches!(pod.status.as_ref().and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed"));
                     match record {
@@ -76,30 +75,23 @@ impl Kubelet {
                 }
             }
         }
-        if met < known || !self.finished.is_empty() {
-            self.let_go(&objects.values().filter_map(|pod| pod.metadata.uid.as_ref()).collect());
-        }
+        self.finished.retain(|uid| present.contains(uid));
         // who came first is taken first
         fresh.sort_by_key(|(uid, pod)| (pod.metadata.creation_timestamp.as_ref().map(|time| time.0), uid.clone()));
         for (uid, pod) in fresh {
             let failure = self.refusal(&pod);
             self.begin(uid, pod, false, PodRecord { failure, ..PodRecord::default() }, ctx);
         }
+        for (uid, worker) in &mut self.workers {
+            if !present.contains(uid) && !worker.vanished && worker.address.try_send(WorkerEvent::PodVanished).is_ok() {
+                worker.vanished = true;
+            }
+        }
         let orphans: Vec<String> = self.recorded.keys().cloned().collect();
         for uid in orphans {
             if let Some((pod, record)) = self.recorded.remove(&uid) {
                 tracing::info!(uid, pod = pod.metadata.name, "Found a pod that was deleted while the agent was away");
                 self.begin(uid, Arc::new(pod), true, record, ctx);
-            }
-        }
-    }
-
-    /// Ends the pods that the API no longer shows.
-    fn let_go(&mut self, present: &HashSet<&String>) {
-        self.finished.retain(|uid| present.contains(uid));
-        for (uid, worker) in &mut self.workers {
-            if !present.contains(uid) && !worker.vanished && worker.address.try_send(WorkerEvent::PodVanished).is_ok() {
-                worker.vanished = true;
             }
         }
     }

@@ -65,7 +65,7 @@ fn shortage(spec: &PodSpec, room: &Room<'_>) -> Option<Refusal> {
     short("pods", 1, used, capacity("pods") / 1000).or_else(|| {
         ["cpu", "memory", "ephemeral-storage"].into_iter().find_map(|name| {
             let unit = if name == "cpu" { 1 } else { 1000 };
-            let requested = Some(resources::request_millis(spec, name) / unit).filter(|amount| *amount > 0)?;
+            let requested = resources::request_millis(spec, name) / unit;
             let used = room.pods.iter().filter_map(|pod| pod.spec.as_ref()).map(|spec| resources::request_millis(spec, name) / unit).sum();
             short(name, requested, used, capacity(name) / unit)
         })

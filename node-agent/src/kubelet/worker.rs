@@ -31,8 +31,6 @@ const MAILBOX: usize = 256;
 const RETRY: SignedDuration = SignedDuration::from_secs(1);
 /// A status without news for anybody waits so long for more: a pod that starts says so once, not three times.
 const GATHER: SignedDuration = SignedDuration::from_millis(100);
-/// The same for a pod that is not running yet: where many start at once, telling of each step would hold up the others.
-const GATHER_PENDING: SignedDuration = SignedDuration::from_secs(2);
 /// A pod whose clients are still sent to it goes on for so long after its deletion.
 const HOLD_MAX: SignedDuration = SignedDuration::from_secs(departure::HOLD_MAX.as_secs().cast_signed());
 
@@ -42,7 +40,6 @@ pub struct PodWorker {
     vanished: bool,
     record: PodRecord,
     saved: PodRecord,
-    saved_generation: Option<i64>,
     live: Live,
     backoff: Backoff<String>,
     /// By container; the empty name stands for volumes and sandbox.
@@ -75,7 +72,6 @@ impl PodWorker {
             pod,
             vanished,
             saved: PodRecord::default(),
-            saved_generation: None,
             record,
             live: Live::default(),
             backoff: Backoff::new(KUBELET),
@@ -471,18 +467,16 @@ impl PodWorker {
             return;
         }
         let dir = self.context.pod_dir(&self.uid());
-        let is_pod_new = self.saved_generation.is_none() || self.saved_generation != self.pod.metadata.generation;
         let write = || -> std::io::Result<()> {
             std::fs::create_dir_all(&dir)?;
-            let pod = is_pod_new.then(|| serde_json::to_vec(&*self.pod)).transpose()?.map(|text| ("pod.json", text));
-            for (file, text) in pod.into_iter().chain([("record.json", serde_json::to_vec(&self.record)?)]) {
+            for (file, text) in [("record.json", serde_json::to_vec(&self.record)?), ("pod.json", serde_json::to_vec(&*self.pod)?)] {
                 std::fs::write(dir.join(format!("{file}.new")), text)?;
                 std::fs::rename(dir.join(format!("{file}.new")), dir.join(file))?;
             }
             Ok(())
         };
         match write() {
-            Ok(()) => (self.saved, self.saved_generation) = (self.record.clone(), self.pod.metadata.generation),
+            Ok(()) => self.saved = self.record.clone(),
             Err(error) => tracing::warn!(pod = self.pod.metadata.name, %error, "Could not save a pod's record"),
         }
     }
@@ -516,19 +510,14 @@ impl PodWorker {
         }
         self.status_retry_at = None;
         let status = self.status(now);
-        let may_wait = !pod_status::is_urgent(self.pod.status.as_ref(), &status) || self.is_between_images();
-        if may_wait && self.status_due.is_some_and(|due| now < due) {
-            return;
-        }
-        let old = self.pod.status.as_ref().map_or_else(|| json!({}), |status| json!(status));
+        let old = serde_json::to_value(self.pod.status.clone().unwrap_or_default()).unwrap_or_default();
         let new = serde_json::to_value(&status).unwrap_or_default();
         let Some(patch) = status_patch(&old, &new) else {
             self.status_due = None;
             return;
         };
-        if may_wait {
-            let gather = if self.record.containers.is_empty() { GATHER_PENDING } else { GATHER };
-            let due = *self.status_due.get_or_insert(now + gather);
+        if !pod_status::is_urgent(self.pod.status.as_ref(), &status) || self.is_between_images() {
+            let due = *self.status_due.get_or_insert(now + GATHER);
             if now < due {
                 return;
             }
@@ -789,7 +778,7 @@ fn status_patch(old: &Value, new: &Value) -> Option<Value> {
     let (Value::Object(old), Value::Object(new)) = (old, new) else { return None };
     let mut patch = serde_json::Map::new();
     for (key, value) in new {
-        if old.get(key).is_none_or(|old| old != value && comparable(old) != comparable(value)) {
+        if old.get(key).map(comparable) != Some(comparable(value)) {
             patch.insert(key.clone(), value.clone());
         }
     }

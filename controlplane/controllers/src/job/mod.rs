@@ -7,8 +7,6 @@ mod plan;
 mod tests;
 mod verdict;
 
-use std::time::Duration;
-
 use serde_json::Value;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{Object, ObjectKey, Snapshot};
@@ -59,11 +57,6 @@ impl Controller for Jobs {
         let over = keys::changed(change, &JOBS).filter(|_| change.new.as_deref().is_none_or(is_over));
         let beside = over.map(|job| view.list(&PODS, Some(&job.namespace))).unwrap_or_default();
         keys.extend(keys::versions(change, &PODS).chain(&beside).filter(|pod| is_abandoned(pod, view)).map(|pod| pod.key()));
-    }
-
-    /// A decision reads every pod that the job ever had: one for each change would grow with the square of their number.
-    fn rest(&self, deciding: Duration) -> Duration {
-        deciding.saturating_mul(50).min(Duration::from_millis(500))
     }
 
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
