@@ -7,6 +7,7 @@ pub mod cgroup;
 pub mod files;
 pub mod forward;
 pub mod host;
+pub mod kept_volumes;
 mod localhost;
 pub mod lock;
 pub mod loopback_proxy;

@@ -13,6 +13,7 @@ use anyhow::Context as _;
 use trierarch_runtime::private;
 
 use crate::cluster::aside::OF_ONE_CLUSTER;
+use crate::cluster::kept_volumes;
 
 pub use disk::{let_go, release};
 
@@ -20,8 +21,8 @@ pub use disk::{let_go, release};
 const FOLDERS: [&str; 8] = ["masters", "nodes", "images", "log", "run", "local", "builds", disk::FOLDER];
 /// Those in which containers and unpacked images live.
 const OF_CONTAINERS: [&str; 4] = ["images", "nodes", "local", "builds"];
-/// How other names begin that are no stranger's: what was set aside, and what a killed command left.
-const MORE: [&str; 3] = ["aside-", "kubeconfig.", trial::PREFIX];
+/// How other names begin that are no stranger's: what was set aside or kept, and what a killed command left.
+const MORE: [&str; 4] = ["aside-", "kubeconfig.", kept_volumes::NOTE, trial::PREFIX];
 
 /// Makes the data directory, or closes the one that is there with everything that an earlier version left open in it. One that others use as
 /// well, such as a disk with more than a cluster on it, stays as it is around what is closed. What has a file system of its own is mounted.

@@ -9,13 +9,14 @@ use crate::cluster::aside::OF_ONE_CLUSTER;
 use crate::cluster::caller::Caller;
 use crate::cluster::supervisor::{self, Order};
 use crate::cluster::topology::Topology;
-use crate::cluster::{lock, stop};
+use crate::cluster::{kept_volumes, lock, stop};
 
 /// Arguments of `down`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Removes every object, the pods with their volumes, the keys and the logs of the cluster. Images stay, so that the next cluster starts with
-them; `--images` removes them too. `trierarch stop` ends the cluster's processes and keeps everything.")]
+them; `--images` removes them too. With `--keep-volumes` claims of the same names get their data back in the next cluster. `trierarch stop`
+ends the cluster's processes and keeps everything.")]
 pub struct Args {
     /// Where the cluster is kept
     #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
@@ -23,6 +24,9 @@ pub struct Args {
     /// Remove the images too
     #[arg(long)]
     pub images: bool,
+    /// Keep the data of claims of the default class for the next cluster
+    #[arg(long)]
+    pub keep_volumes: bool,
 }
 
 /// Ends the cluster and removes it.
@@ -38,6 +42,11 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             crate::data_dir::find_images(&data_dir.join("images"))?;
             remove_directory(&data_dir.join("images"))?;
         }
+        if kept_volumes::are_kept(&data_dir) && !args.keep_volumes {
+            crate::data_dir::prepare(&data_dir)?;
+            ["nodes", kept_volumes::NOTE].iter().try_for_each(|name| remove(&data_dir.join(name)))?;
+            println!("The volumes that were kept are removed.");
+        }
         crate::data_dir::release(&data_dir)?;
         println!("No cluster is up in {}.", data_dir.display());
         return Ok(());
@@ -45,27 +54,35 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     if !nix::unistd::geteuid().is_root() {
         anyhow::bail!("trierarch down needs root: it ends processes and removes network namespaces. Try: sudo trierarch down");
     }
+    let kept = if args.keep_volumes { runtime.block_on(kept_volumes::note(&topology))? } else { 0 };
+    if kept == 0 {
+        remove(&data_dir.join(kept_volumes::NOTE))?;
+    }
     runtime.block_on(take_down(&topology, Take { images: args.images, logs: true }))?;
     if let Some(caller) = Caller::find() {
         caller.take_back(&topology);
     }
-    println!("Cluster {:?} is down. {}", topology.name, removed(&topology, args.images));
+    println!("Cluster {:?} is down. {}", topology.name, removed(&topology, args.images, kept));
     Ok(())
 }
 
 /// What has gone with a cluster, and what has not.
-fn removed(topology: &Topology, images: bool) -> String {
+fn removed(topology: &Topology, images: bool, kept_volumes: usize) -> String {
     let directory = topology.data_dir.display();
+    let (contents, volumes) = match kept_volumes {
+        0 => ("pods and volumes", String::new()),
+        count => ("pods", format!(" Volumes kept for the next trierarch up: {count}; trierarch down removes them.")),
+    };
     let nodes = match topology.nodes.len() {
         0 => String::new(),
-        1 => ", its node with pods and volumes".to_owned(),
-        count => format!(", its {count} nodes with pods and volumes"),
+        1 => format!(", its node with {contents}"),
+        count => format!(", its {count} nodes with {contents}"),
     };
     let kept = match images {
         true => format!("The images in {directory} are removed too."),
         false => format!("Images stay in {directory}/images; --images removes them too."),
     };
-    format!("Removed: every object{nodes}, keys and logs. {kept}")
+    format!("Removed: every object{nodes}, keys and logs. {kept}{volumes}")
 }
 
 /// What goes beside what a cluster cannot be without.
@@ -77,7 +94,7 @@ pub struct Take {
     pub logs: bool,
 }
 
-/// Ends whatever of a cluster still runs and removes its files.
+/// Ends whatever of a cluster still runs and removes its files, but for volumes that are [kept](kept_volumes).
 ///
 /// # Errors
 /// What could not be removed.
@@ -90,9 +107,23 @@ pub async fn take_down(topology: &Topology, take: Take) -> anyhow::Result<()> {
     let more = [("images", take.images), ("log", take.logs)].into_iter().filter(|(_, wanted)| *wanted).map(|(name, _)| name);
     // the description comes last: what an interrupted `down` leaves is removed by the next one
     for name in ["builds"].into_iter().chain(more).chain(OF_ONE_CLUSTER) {
-        remove(&topology.data_dir.join(name))?;
+        let path = topology.data_dir.join(name);
+        if name == "nodes" && kept_volumes::are_kept(&topology.data_dir) { remove_all_but_volumes(&path) } else { remove(&path) }?;
     }
     crate::data_dir::release(&topology.data_dir)
+}
+
+fn remove_all_but_volumes(nodes: &Path) -> anyhow::Result<()> {
+    let entries = |directory: &Path| match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        listing => listing
+            .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect())
+            .with_context(|| format!("cannot read {}", directory.display())),
+    };
+    for node in entries(nodes)?.iter().filter(|node| node.is_dir()) {
+        entries(node)?.iter().filter(|part| !part.ends_with("volumes")).try_for_each(|part| remove(part))?;
+    }
+    Ok(())
 }
 
 /// Removes a file or a directory, if it is there.

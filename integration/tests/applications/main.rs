@@ -20,6 +20,7 @@ use trierarch_integration::traces::Traces;
 use crate::scene::Scene;
 
 const NAME: &str = "ap";
+const OPTIONS: &[&str] = &["--network", "10.131.91.0", "--port", "16691", "--node-cpus", "1", "--timeout", "120"];
 const NODES: [&str; 2] = ["10.131.91.21", "10.131.91.22"];
 
 type Step = fn(&Scene<'_>) -> Result<()>;
@@ -32,7 +33,7 @@ fn main() -> Result<ExitCode> {
     let data_dir = Path::new("/var/tmp/trierarch-test").join(NAME);
     Cluster::remove_leftovers(&data_dir)?;
     let (before, shop) = (Traces::of(NAME), std::env::var("CARGO_MANIFEST_DIR")? + "/../docs/demo/shop");
-    let cluster = Cluster::up(NAME, &data_dir, &["--network", "10.131.91.0", "--port", "16691", "--node-cpus", "1", "--timeout", "120"])?;
+    let cluster = Cluster::up(NAME, &data_dir, OPTIONS)?;
     succeed(&mut Command::new(format!("{shop}/prepare")))?;
     succeed(&mut cluster.trierarch(&["image", "build", "-t", "shop:1", &shop]))?;
     let mut steps = Steps::new(cluster);

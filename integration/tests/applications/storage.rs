@@ -56,21 +56,26 @@ pub(crate) fn a_database_keeps_what_it_acknowledged(scene: &Scene<'_>) -> Result
     data["metadata"]["name"] = "data".into();
     let server =
         pod("db", "redis-server --dir /data --appendonly yes --appendfsync always", json!({"volumes": [{"name": "data", "emptyDir": {}}]}));
-    scene.put("apps/v1 StatefulSet db", owner(server, json!({"volumeClaimTemplates": [data]})))?;
+    let deploy = || scene.put("apps/v1 StatefulSet db", owner(server.clone(), json!({"volumeClaimTemplates": [data]})));
+    deploy()?;
     scene.rolled_out("statefulset/db")?;
     let node = scene.field("pod db-0", ".spec.nodeName")?;
     let program = |calls: [&[&str]; 2]| calls.iter().try_for_each(|words| succeed(&mut cluster.trierarch(words)).map(drop));
-    let faults: [&dyn Fn() -> Result<()>; 5] = [
+    let faults: [&dyn Fn() -> Result<()>; 6] = [
         &|| scene.run("delete pod db-0").map(drop),
         &|| scene.signal(&node, "agent", Signal::SIGKILL),
         &|| program([&["node", "stop", &node], &["node", "start", &node]]),
         &|| cluster.crash(&[&cluster.leader()?], || Ok(())),
         &|| program([&["stop"], &["up", "--timeout", "120"]]),
+        &|| {
+            program([&["down", "--keep-volumes"], &[&["up", "--name", crate::NAME], crate::OPTIONS].concat()])?;
+            scene.run(&format!("create namespace {}", scene.namespace)).and_then(|_| deploy())
+        },
     ];
     for (row, fault) in (1..).zip(faults) {
         scene.shows(&format!("exec db-0 -- redis-cli set row{row} kept"), "OK")?;
         fault()?;
-        eventually(&"kept\n".repeat(row), || scene.run("exec db-0 -- redis-cli mget row1 row2 row3 row4 row5"))?;
+        eventually(&"kept\n".repeat(row), || scene.run("exec db-0 -- redis-cli mget row1 row2 row3 row4 row5 row6"))?;
     }
     scene.run("delete statefulset/db pvc/data-db-0 --timeout=60s")?;
     all_are_removed(scene)

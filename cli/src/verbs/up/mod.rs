@@ -18,7 +18,7 @@ use crate::cluster::process::{Remembered, pid_file};
 use crate::cluster::resume::{Asked, differences};
 use crate::cluster::supervisor::{self, GRACE, Order};
 use crate::cluster::topology::{Machine, Topology};
-use crate::cluster::{aside, lock, stop};
+use crate::cluster::{aside, kept_volumes, lock, stop};
 use crate::quantity;
 use ready::{Beginning, Unusable};
 
@@ -104,6 +104,10 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             }
             outcome => outcome,
         }?;
+        match kept_volumes::offer(&topology).await {
+            Ok(lines) => lines.iter().for_each(|line| eprintln!("{line}")),
+            Err(error) => eprintln!("The volumes that were kept are not offered to claims; the next trierarch up tries again: {error:#}"),
+        }
         drop(held);
         crate::data_dir::let_go(&data_dir);
         tell(&topology, &kubeconfig(&topology), began.at);

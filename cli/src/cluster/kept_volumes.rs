@@ -1,0 +1,141 @@
+//! Volumes of the default class that outlive their cluster. `down --keep-volumes` leaves their directories where they are, and notes a
+//! PersistentVolume for each in `volumes.json`; the next `up` creates these, each reserved for a claim of the old name.
+
+use std::io::{ErrorKind, Write as _};
+use std::path::Path;
+
+use anyhow::Context as _;
+use serde_json::{Value, json};
+use trierarch_api::Reason;
+use trierarch_api::json::at;
+use trierarch_api::volumes::{built_in_node, remover};
+use trierarch_client::kubeconfig;
+
+use super::topology::Topology;
+
+/// The note's name in the data directory. While it is there, nothing but `down` removes the volumes of nodes.
+pub const NOTE: &str = "volumes.json";
+const VOLUMES: &str = "/api/v1/persistentvolumes";
+
+/// Whether volumes wait for the next cluster.
+pub fn are_kept(data_dir: &Path) -> bool {
+    data_dir.join(NOTE).exists()
+}
+
+/// Asks the running cluster for its volumes, and notes them on the disk. Returns how many there are.
+///
+/// # Errors
+/// The cluster does not answer, or the note cannot be written.
+pub async fn note(topology: &Topology) -> anyhow::Result<usize> {
+    let (client, _) = kubeconfig::client(&[topology.kubeconfig()], None, "trierarch-down")?;
+    let list: Value = client.get(VOLUMES).await.context("only a running cluster knows whose its volumes are: trierarch up, then try again")?;
+    let mut volumes: Vec<Value> = list["items"].as_array().into_iter().flatten().filter_map(successor).collect();
+    // of an `up` that did not get to create them
+    let earlier: Vec<Value> = read(&topology.data_dir)?.into_iter().filter(|old| volumes.iter().all(|new| name(new) != name(old))).collect();
+    volumes.extend(earlier);
+    let write = || -> anyhow::Result<()> {
+        let mut file = tempfile::Builder::new().prefix(NOTE).tempfile_in(&topology.data_dir)?;
+        file.write_all(&serde_json::to_vec_pretty(&volumes)?)?;
+        file.as_file().sync_all()?;
+        file.persist(topology.data_dir.join(NOTE))?;
+        Ok(std::fs::File::open(&topology.data_dir)?.sync_all()?)
+    };
+    write().with_context(|| format!("cannot write {NOTE} in {}", topology.data_dir.display()))?;
+    Ok(volumes.len())
+}
+
+/// Gives the noted volumes to a cluster that has just come up, and returns a line about each.
+///
+/// # Errors
+/// The note is damaged, or the cluster refuses a volume. The note stays then.
+pub async fn offer(topology: &Topology) -> anyhow::Result<Vec<String>> {
+    if !are_kept(&topology.data_dir) {
+        return Ok(Vec::new());
+    }
+    let (client, _) = kubeconfig::client(&[topology.kubeconfig()], None, "trierarch-up")?;
+    let volumes = read(&topology.data_dir)?;
+    for volume in &volumes {
+        match client.create::<Value>(VOLUMES, volume).await {
+            Err(error) if error.reason() != Some(Reason::AlreadyExists) => {
+                return Err(error).with_context(|| format!("cannot create the kept volume {}", name(volume)));
+            }
+            _ => {}
+        }
+    }
+    std::fs::remove_file(topology.data_dir.join(NOTE))?;
+    let nodes: Vec<&str> = topology.nodes.iter().map(|node| node.name.as_str()).collect();
+    Ok(volumes.iter().map(|volume| line(volume, &nodes)).collect())
+}
+
+fn read(data_dir: &Path) -> anyhow::Result<Vec<Value>> {
+    let path = data_dir.join(NOTE);
+    match std::fs::read(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
+        text => serde_json::from_slice(&text?).with_context(|| format!("{} is damaged", path.display())),
+    }
+}
+
+fn name(volume: &Value) -> &str {
+    at(volume, "/metadata/name")
+}
+
+/// The volume as the next cluster gets it; nothing if it is another driver's, or its data is to be removed anyway.
+fn successor(volume: &Value) -> Option<Value> {
+    built_in_node(volume).filter(|_| remover(volume).is_none())?;
+    let mut spec = volume["spec"].clone();
+    // A claim has another uid in the next cluster. One that was deleted keeps the old: its retained data goes to no other.
+    if let Some(claim) = spec["claimRef"].as_object_mut().filter(|_| volume["status"]["phase"] != "Released") {
+        claim.retain(|field, _| field != "uid" && field != "resourceVersion");
+    }
+    let [name, labels, annotations] = ["name", "labels", "annotations"].map(|field| &volume["metadata"][field]);
+    let metadata = json!({"name": name, "labels": labels, "annotations": annotations});
+    Some(json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": metadata, "spec": spec}))
+}
+
+fn line(volume: &Value, nodes: &[&str]) -> String {
+    let (node, claim) = (built_in_node(volume).unwrap_or_default(), &volume["spec"]["claimRef"]);
+    let purpose = match (claim["namespace"].as_str(), claim["name"].as_str(), claim.get("uid")) {
+        (Some(namespace), Some(name), None) => format!("for the claim {namespace}/{name}"),
+        _ => "without a claim".to_owned(),
+    };
+    let absent = if nodes.contains(&node) { "" } else { ", which this cluster lacks: see --nodes" };
+    format!("Kept volume {} {purpose} is on {node}{absent}.", name(volume))
+}
+
+#[cfg(test)]
+mod tests {
+    use trierarch_api::volumes::BUILT_IN;
+
+    use super::*;
+
+    fn volume(driver: &str, phase: &str, policy: &str) -> Value {
+        json!({
+            "metadata": {"name": "pvc-1", "uid": "7", "resourceVersion": "8"},
+            "spec": {
+                "csi": {"driver": driver, "volumeAttributes": {"node": "n2"}}, "persistentVolumeReclaimPolicy": policy,
+                "claimRef": {"namespace": "shop", "name": "data", "uid": "1", "resourceVersion": "2"},
+            },
+            "status": {"phase": phase},
+        })
+    }
+
+    #[test]
+    fn a_bound_volume_waits_for_a_claim_of_the_same_name() {
+        let next = successor(&volume(BUILT_IN, "Bound", "Delete")).unwrap();
+        assert_eq!(next["spec"]["claimRef"], json!({"namespace": "shop", "name": "data"}));
+        assert_eq!(line(&next, &["n1", "n2"]), "Kept volume pvc-1 for the claim shop/data is on n2.");
+        assert!(line(&next, &["n1"]).ends_with("which this cluster lacks: see --nodes."));
+    }
+
+    #[test]
+    fn retained_data_of_a_deleted_claim_goes_to_no_other() {
+        let next = successor(&volume(BUILT_IN, "Released", "Retain")).unwrap();
+        assert_eq!(line(&next, &["n2"]), "Kept volume pvc-1 without a claim is on n2.");
+    }
+
+    #[test]
+    fn what_is_being_removed_or_another_drivers_is_not_kept() {
+        assert_eq!(successor(&volume(BUILT_IN, "Released", "Delete")), None);
+        assert_eq!(successor(&volume("other.example", "Bound", "Retain")), None);
+    }
+}
