@@ -2,6 +2,7 @@
 
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
+use std::fmt::Write as _;
 use std::sync::{Arc, OnceLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -195,14 +196,20 @@ impl Object {
 
     /// The whole object as JSON, with its `resourceVersion`; parsed at most once. Not so a CustomResourceDefinition, which would take ten times its bytes.
     pub fn value(&self) -> Arc<Value> {
-        let parse = || {
-            let mut value: Value = serde_json::from_slice(&self.stored).unwrap_or_default();
-            if let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut) {
-                metadata.insert("resourceVersion".to_owned(), Value::String(self.resource_version.to_string()));
-            }
-            Arc::new(value)
-        };
-        if self.kind.is(&crate::custom::DEFINITIONS) { parse() } else { Arc::clone(self.value.get_or_init(parse)) }
+        if self.kind.is(&crate::custom::DEFINITIONS) { self.parse() } else { Arc::clone(self.value.get_or_init(|| self.parse())) }
+    }
+
+    /// As [`Object::value`] for one look: what is parsed for it is not kept.
+    pub fn value_in_passing(&self) -> Arc<Value> {
+        self.value.get().map_or_else(|| self.parse(), Arc::clone)
+    }
+
+    fn parse(&self) -> Arc<Value> {
+        let mut value: Value = serde_json::from_slice(&self.stored).unwrap_or_default();
+        if let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut) {
+            metadata.insert("resourceVersion".to_owned(), Value::String(self.resource_version.to_string()));
+        }
+        Arc::new(value)
     }
 
     /// What [`encode`] wrote.
@@ -215,15 +222,25 @@ impl Object {
     /// # Errors
     /// When the object does not have that type's shape.
     pub fn view<T: DeserializeOwned + Send + Sync + 'static>(&self) -> Result<Arc<T>, DecodeError> {
-        let wanted = TypeId::of::<T>();
-        if let Some((_, found)) = self.views.read().iter().find(|(id, _)| *id == wanted)
-            && let Ok(view) = Arc::clone(found).downcast::<T>()
-        {
-            return Ok(view);
+        match self.known::<T>() {
+            Some(view) => Ok(view),
+            None => Ok(self.keep(serde_json::from_slice(&self.json())?)),
         }
-        let view: Arc<T> = Arc::new(serde_json::from_slice(&self.json())?);
-        self.views.write().push((wanted, Arc::clone(&view) as Arc<dyn Any + Send + Sync>));
-        Ok(view)
+    }
+
+    /// Something that follows from the object alone, made once per type and kept with it.
+    pub fn derived<T: Send + Sync + 'static>(&self, make: impl FnOnce() -> T) -> Arc<T> {
+        self.known().unwrap_or_else(|| self.keep(make()))
+    }
+
+    fn known<T: Send + Sync + 'static>(&self) -> Option<Arc<T>> {
+        Arc::clone(&self.views.read().iter().find(|(id, _)| *id == TypeId::of::<T>())?.1).downcast().ok()
+    }
+
+    fn keep<T: Send + Sync + 'static>(&self, view: T) -> Arc<T> {
+        let view = Arc::new(view);
+        self.views.write().push((TypeId::of::<T>(), Arc::clone(&view) as Arc<dyn Any + Send + Sync>));
+        view
     }
 
     /// The owner that manages this object.
@@ -297,7 +314,7 @@ pub fn splice(stored: &[u8], split: u32, revision: u64, out: &mut BytesMut) {
         out.put_u8(b',');
     }
     out.put_slice(b"\"resourceVersion\":\"");
-    out.put_slice(revision.to_string().as_bytes());
+    let _infallible = write!(out, "{revision}");
     out.put_u8(b'"');
     if head.last() == Some(&b'{') && tail.first().is_some_and(|byte| *byte != b'}') {
         out.put_u8(b',');

@@ -18,6 +18,8 @@ use crate::status::ApiError;
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 /// Every body begins with it.
 const MAGIC: &[u8; 4] = b"k8s\0";
+/// The envelope's fields 3 and 4, both empty.
+const ENVELOPE_TAIL: &[u8] = &[3 << 3 | 2, 0, 4 << 3 | 2, 0];
 /// Messages nest no deeper than this; a body that does is refused before the stack is in danger.
 const DEPTH_MAX: u32 = 64;
 
@@ -480,17 +482,28 @@ pub fn to_bytes(object: &Value) -> Option<Vec<u8>> {
 
 /// A whole body of a list; `None` when the table does not hold its kind. The list itself is never one value.
 pub fn list_to_bytes(api_version: &str, kind: &str, metadata: &Value, items: impl Iterator<Item = Arc<Value>>) -> Option<Vec<u8>> {
+    let items = items.map(|object| list_item(api_version, kind, &object)).collect::<Option<Vec<_>>>()?.concat();
+    let (head, tail) = list_frame(api_version, kind, metadata, items.len())?;
+    Some([head, items, tail].concat())
+}
+
+/// An object as it stands in a list of this kind; `None` when the table does not hold that.
+pub fn list_item(api_version: &str, kind: &str, object: &Value) -> Option<Vec<u8>> {
     let schema = schema_of(api_version, kind)?;
     let field = schema.field("items")?;
     let Type::List(item) = field.kind.base() else { return None };
+    let mut out = Vec::new();
+    put_field(&mut out, field.number, object, item);
+    Some(out)
+}
+
+/// What stands before and behind so many bytes of [`list_item`]s in a whole body.
+pub fn list_frame(api_version: &str, kind: &str, metadata: &Value, items_bytes: usize) -> Option<(Vec<u8>, Vec<u8>)> {
     let mut raw = Vec::new();
-    if let Some(field) = schema.field("metadata") {
+    if let Some(field) = schema_of(api_version, kind)?.field("metadata") {
         put_field(&mut raw, field.number, metadata, &field.kind);
     }
-    for object in items {
-        put_field(&mut raw, field.number, &object, item);
-    }
-    Some(body(api_version, kind, &raw))
+    Some(([envelope_head(api_version, kind, raw.len() + items_bytes), raw].concat(), ENVELOPE_TAIL.to_vec()))
 }
 
 /// One piece of a watch: the length in four bytes, then the event (`Spec:` apimachinery `meta.v1.WatchEvent`), whose object is a whole body.
@@ -541,15 +554,19 @@ pub fn encode(object: &Value, schema: &Schema) -> Vec<u8> {
 }
 
 fn body(api_version: &str, kind: &str, raw: &[u8]) -> Vec<u8> {
+    [&envelope_head(api_version, kind, raw.len()), raw, ENVELOPE_TAIL].concat()
+}
+
+/// What stands before a message of this length.
+fn envelope_head(api_version: &str, kind: &str, raw_bytes: usize) -> Vec<u8> {
     let mut type_meta = Vec::new();
     put_bytes(&mut type_meta, 1, api_version.as_bytes());
     put_bytes(&mut type_meta, 2, kind.as_bytes());
-    let mut body = MAGIC.to_vec();
-    put_bytes(&mut body, 1, &type_meta);
-    put_bytes(&mut body, 2, raw);
-    put_bytes(&mut body, 3, b"");
-    put_bytes(&mut body, 4, b"");
-    body
+    let mut head = MAGIC.to_vec();
+    put_bytes(&mut head, 1, &type_meta);
+    put_varint(&mut head, 2 << 3 | 2);
+    put_varint(&mut head, raw_bytes as u64);
+    head
 }
 
 fn put_varint(out: &mut Vec<u8>, mut value: u64) {

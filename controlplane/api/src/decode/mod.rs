@@ -289,10 +289,7 @@ pub fn normalise(kind: &Kind, value: &mut Value) {
         return;
     }
     // what a rule wrote has the right types; what it has not is kept as it is
-    let mut copy = value.clone();
-    if typed(&crate::schema::of(kind), &mut copy, &mut Vec::new()).is_ok() {
-        *value = copy;
-    }
+    let _validation_tells = typed(&crate::schema::of(kind), value, &mut Vec::new());
 }
 
 /// Checks and normalises in place. `strict` receives unknown fields.
@@ -300,7 +297,7 @@ pub fn normalise(kind: &Kind, value: &mut Value) {
 /// # Errors
 /// Upstream's text of the first value that has the wrong type.
 pub fn typed(schema: &Schema, value: &mut Value, strict: &mut Vec<String>) -> Result<(), String> {
-    let mut decoder = Decoder { owner: schema.short_name().to_owned(), ..Decoder::default() };
+    let mut decoder = Decoder { owner: Some(schema), ..Decoder::default() };
     if !value.is_object() {
         return Err(format!("json: cannot unmarshal {} into Go value of type {}", json_type(value), schema.name));
     }
@@ -310,56 +307,53 @@ pub fn typed(schema: &Schema, value: &mut Value, strict: &mut Vec<String>) -> Re
 }
 
 #[derive(Default)]
-struct Decoder {
+struct Decoder<'s> {
     /// Fields that the schema does not have.
     unknown: Complaints,
     /// Names of the fields above, as Go's error names them.
-    names: Vec<String>,
+    names: Vec<&'s str>,
     /// The exact path, as strict errors name it.
     path: String,
     /// The struct whose field is being read.
-    owner: String,
+    owner: Option<&'s Schema>,
     /// How many fields were filled in.
     filled: usize,
     error: Option<String>,
 }
 
-impl Decoder {
-    fn object(&mut self, schema: &Schema, value: &mut Value) {
+impl<'s> Decoder<'s> {
+    fn owner(&self) -> &'s str {
+        self.owner.map_or("", Schema::short_name)
+    }
+
+    fn object(&mut self, schema: &'s Schema, value: &mut Value) {
         let Value::Object(map) = value else { return };
-        let taken = std::mem::take(map);
-        let outer = std::mem::replace(&mut self.owner, schema.short_name().to_owned());
-        for (name, mut member) in taken {
-            let Some(field) = schema.field(&name) else {
-                if schema.open {
-                    map.insert(name, member);
-                } else {
+        let outer = self.owner.replace(schema);
+        map.retain(|name, member| {
+            let Some(field) = schema.field(name) else {
+                if !schema.open {
                     let path = &self.path;
                     self.unknown.add(|| {
-                        let path = if path.is_empty() { name } else { format!("{path}.{name}") };
+                        let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
                         format!("unknown field {path:?}")
                     });
                 }
-                continue;
+                return schema.open;
             };
             let path_end = self.path.len();
             if !self.path.is_empty() {
                 self.path.push('.');
             }
-            self.path.push_str(&name);
-            self.names.push(name.clone());
-            let keep = self.field(field, &mut member);
+            self.path.push_str(name);
+            self.names.push(&field.name);
+            let keep = self.field(field, member);
             self.names.pop();
             self.path.truncate(path_end);
-            if keep {
-                map.insert(name, member);
-            }
-        }
-        for field in &schema.fields {
-            if !map.contains_key(field.name.as_ref())
-                && let Some(zero) = written_zero(field)
-            {
-                map.insert(field.name.to_string(), zero);
+            keep
+        });
+        for field in schema.fields.iter().filter(|field| is_always_written(field)) {
+            if !map.contains_key(field.name.as_ref()) {
+                map.insert(field.name.to_string(), if field.pointer { Value::Null } else { zero_of(&field.kind) });
                 self.filled += 1;
             }
         }
@@ -370,13 +364,13 @@ impl Decoder {
     }
 
     /// Whether the member is written again.
-    fn field(&mut self, field: &Field, value: &mut Value) -> bool {
+    fn field(&mut self, field: &'s Field, value: &mut Value) -> bool {
         if value.is_null() {
             return false;
         }
         self.value(&field.kind, value);
         // an empty list asks to forget who owns what
-        if field.pointer || (field.name == "managedFields" && self.owner == "ObjectMeta") {
+        if field.pointer || (field.name == "managedFields" && self.owner() == "ObjectMeta") {
             return true;
         }
         match field.kind.base() {
@@ -389,7 +383,7 @@ impl Decoder {
         }
     }
 
-    fn value(&mut self, kind: &Type, value: &mut Value) {
+    fn value(&mut self, kind: &'s Type, value: &mut Value) {
         if self.error.is_some() {
             return;
         }
@@ -487,8 +481,7 @@ impl Decoder {
                 return;
             }
             (Type::Struct(reference), Value::Object(_)) => {
-                let schema = std::sync::Arc::clone(reference.schema());
-                self.object(&schema, value);
+                self.object(reference.schema(), value);
                 return;
             }
             (Type::Struct(reference), other) if reference.schema().takes_instead(other) => return,
@@ -498,7 +491,7 @@ impl Decoder {
     }
 
     /// An item of a list or a value of a map: null becomes the zero value.
-    fn element(&mut self, kind: &Type, value: &mut Value) {
+    fn element(&mut self, kind: &'s Type, value: &mut Value) {
         if !value.is_null() || self.error.is_some() {
             self.value(kind, value);
             return;
@@ -513,7 +506,7 @@ impl Decoder {
     fn mismatch(&mut self, found: &str, kind: &Type) {
         let text = format!(
             "json: cannot unmarshal {found} into Go struct field {}.{} of type {}",
-            self.owner,
+            self.owner(),
             self.names.join("."),
             kind.go_name()
         );
@@ -525,17 +518,11 @@ impl Decoder {
     }
 }
 
-/// What Go writes for a field that was not set; `None` when it writes nothing.
-fn written_zero(field: &Field) -> Option<Value> {
-    if field.pointer || field.omit_zero {
-        return if field.pointer && !field.omit_empty && !field.omit_zero { Some(Value::Null) } else { None };
-    }
-    match field.kind.base() {
-        // an empty struct is not empty to Go
-        Type::Struct(_) | Type::Time | Type::MicroTime => Some(zero_of(&field.kind)),
-        _ if field.omit_empty => None,
-        _ => Some(zero_of(&field.kind)),
-    }
+/// Whether Go writes a field that was not set.
+fn is_always_written(field: &Field) -> bool {
+    // an empty struct is not empty to Go
+    let is_never_empty = || !field.pointer && matches!(field.kind.base(), Type::Struct(_) | Type::Time | Type::MicroTime);
+    !field.omit_zero && (!field.omit_empty || is_never_empty())
 }
 
 fn zero_of(kind: &Type) -> Value {
@@ -611,7 +598,7 @@ pub fn canonical_time(text: &str, micro: bool) -> Result<String, String> {
 
 /// A `metav1.Time`.
 pub fn time_text(time: jiff::Timestamp) -> String {
-    time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+    if time.subsec_nanosecond() == 0 && time.as_second() >= 0 { time.to_string() } else { time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string() }
 }
 
 /// A `metav1.MicroTime`.
@@ -650,7 +637,24 @@ pub fn parse_yaml_documents(text: &str) -> Result<Vec<Value>, ApiError> {
 /// # Errors
 /// As [`parse`].
 pub fn parse_yaml_strictly(body: &[u8], before: &str) -> Result<(Value, Vec<String>), ApiError> {
+    // Programs apply JSON, which is read several times faster as that. YAML has its own words for faults, and its own way with fractions.
+    if body.starts_with(b"{\"")
+        && let Ok((value, duplicates)) = json::read(body, &mut Budget::default())
+        && duplicates.is_empty()
+        && means_the_same_in_yaml(&value)
+    {
+        return Ok((value, duplicates));
+    }
     yaml::read(body).map_err(|error| error.refuse(|why| ApiError::bad_request(format!("{before}{why}"))))
+}
+
+fn means_the_same_in_yaml(value: &Value) -> bool {
+    match value {
+        Value::Number(number) => number.is_i64(),
+        Value::Array(items) => items.iter().all(means_the_same_in_yaml),
+        Value::Object(members) => members.values().all(means_the_same_in_yaml),
+        Value::Null | Value::Bool(_) | Value::String(_) => true,
+    }
 }
 
 /// [`parse`] with a budget that serves for more than this text.

@@ -183,3 +183,11 @@ fn nonsense_is_a_bad_request() {
         assert_eq!(error.reason, crate::Reason::BadRequest, "{body}");
     }
 }
+
+#[test]
+fn json_is_read_as_yaml_would_read_it() {
+    for text in [r#"{"a":[1,"yes",null,{"b":true}]}"#, r#"{"a":1.0}"#, r#"{"a":1,"a":2}"#, r#"{"a":no}"#, r#"{"a":"0644","b":1e3}"#] {
+        let read = |text: &str| super::parse_yaml_strictly(text.as_bytes(), "").unwrap();
+        assert_eq!(read(text), read(&format!(" {text}")), "{text}");
+    }
+}

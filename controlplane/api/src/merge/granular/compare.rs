@@ -83,6 +83,10 @@ fn walk(shape: Shape<'_>, old: Option<&Value>, new: Option<&Value>) -> (Became, 
                 return (leaf(old, new), out);
             }
             for (name, [old, new]) in both(before, after) {
+                // most fields did not change, which is seen sooner without their shapes
+                if matches!(shape, Shape::Struct(_)) && old == new {
+                    continue;
+                }
                 let (became, below) = walk(shape.entry(name), old, new);
                 out.put(&Element::Field(name.clone()), became, below);
             }
