@@ -1,13 +1,16 @@
 //! One master: what starts in which order, and how it ends.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener};
-use std::path::PathBuf;
+use std::os::unix::net::UnixListener;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use jiff::{SignedDuration, Timestamp};
 use trierarch_api::Registry;
+pub use trierarch_apiserver::hand_over;
+pub use trierarch_apiserver::health::LEADER_HEADER;
 use trierarch_apiserver::{ServiceAccountKeys, Settings};
 use trierarch_client::JoinToken;
 use trierarch_client::token::Admits;
@@ -138,6 +141,8 @@ pub struct Extras {
     /// Further names of the server's certificate.
     pub dns_names: Vec<String>,
     pub backups: Option<backups::Schedule>,
+    /// A unix socket to make, through which a process of this machine may [hand connections over](hand_over).
+    pub handover: Option<PathBuf>,
     /// Called once it is a member and serves, on a thread that may block.
     pub on_serving: Option<Box<dyn FnOnce() + Send>>,
 }
@@ -239,7 +244,7 @@ async fn serve_with(
     let images = trierarch_images::registry::Registry::new(content.clone(), trierarch_images::registry::RegistryConfig::default());
     let replication = Arc::new(Replication::new(content, store.clone(), Arc::clone(&pki.agents), &bundle));
     let repair = actix_rt::spawn(Arc::clone(&replication).repair());
-    let server = trierarch_apiserver::serve(
+    let server = trierarch_apiserver::serve_with_handover(
         trierarch_apiserver::Config {
             listeners: vec![Arc::new(listener)],
             tls: Arc::clone(&pki.server),
@@ -252,6 +257,7 @@ async fn serve_with(
                 raft_api.mount(routes);
             })),
         },
+        extras.handover.as_deref().and_then(listen_for_handover),
         store.clone(),
         kinds,
     )
@@ -301,6 +307,14 @@ async fn serve_with(
         Some(reason) => bail!("the store has stopped: {reason}"),
         None => Ok(()),
     }
+}
+
+/// Without it a master is served by copying, which is only slower.
+fn listen_for_handover(path: &Path) -> Option<UnixListener> {
+    let _of_an_earlier_run = std::fs::remove_file(path);
+    UnixListener::bind(path)
+        .inspect_err(|error| tracing::warn!(path = %path.display(), %error, "Could not listen for connections to take over"))
+        .ok()
 }
 
 fn settings(config: &MasterConfig, bundle: &Bundle, pki: &Pki) -> anyhow::Result<Settings> {

@@ -13,7 +13,7 @@ use openraft::errors::{Fatal, InitializeError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::backup::{About, Backup};
-use crate::command::{Command, Durability, NodeId, Revision, Txn};
+use crate::command::{Command, Durability, NodeId, Revision, Term, Txn};
 use crate::core::Core;
 use crate::events::{Happenings, changes};
 use crate::experiment::{ExperimentError, Experiments, Fault, PAUSED, TimersChange, TimersInForce};
@@ -196,6 +196,18 @@ impl Store {
             }
         })
         .await
+    }
+
+    /// The leader's snapshot and its term, without a question to anybody; `None` on a member that does not think it leads. It contains every
+    /// write acknowledged before the call **if the member still leads**, which a transaction proves that commits with [`crate::Guard::Term`].
+    pub async fn leader_view(&self, deadline: Duration) -> Option<(Term, View)> {
+        let core = &self.inner.core;
+        let (term, index) = core.presumed_index()?;
+        if core.applied_index() < index {
+            let (core, deadline) = (Arc::clone(core), clock::deadline(deadline));
+            self.run(async move { core.wait_applied(index, deadline).await }).await.ok()?;
+        }
+        Some((term, self.view()))
     }
 
     /// Whether this member can serve: it was up to date once, has not stopped, its disk has room, and the group has a quorum. Asks nobody

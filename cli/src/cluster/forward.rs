@@ -1,8 +1,12 @@
 //! The one address that leads to the living masters: a TCP forwarder that knows them all and asks each whether it is ready.
+//!
+//! A client goes to the leader, which the others would have to ask for each request. The master gets the client's socket itself; bytes are
+//! copied only where it cannot be handed over.
 
 use std::io;
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, OwnedFd};
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,11 +15,12 @@ use nix::sched::{CloneFlags, setns};
 use nix::sys::socket::setsockopt;
 use nix::sys::socket::sockopt::{RcvBuf, SndBuf};
 use tokio::io::{AsyncWriteExt as _, copy, sink};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::{TcpListener, TcpStream, UnixStream};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 use trierarch_client::{Client, Config, Request};
+use trierarch_controlplane::master::{LEADER_HEADER, hand_over};
 
 /// How often a master is asked whether it is ready.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,9 +36,18 @@ const BUFFER_BYTES: usize = 64 * 1024;
 /// How long a client may still send when the master has said all: closing at once could cost it the end of that.
 const LINGER: Duration = Duration::from_secs(2);
 
+/// The ways to a master.
+#[derive(Clone)]
+pub struct Master {
+    pub address: SocketAddr,
+    /// Where it takes connections over.
+    pub handover: PathBuf,
+}
+
 struct Backend {
-    address: SocketAddr,
+    master: Master,
     ready: AtomicBool,
+    leads: AtomicBool,
     /// Counts how often the master stopped serving: connections from before are cut, so that clients go to another one.
     cuts: watch::Sender<u64>,
 }
@@ -83,12 +97,17 @@ impl Drop for Forwarder {
 }
 
 impl Forwarder {
-    /// Forwards what comes to `listener` to one of the masters that are ready, in turn. `tls` trusts the cluster's authority.
-    pub fn start(listener: TcpListener, masters: &[SocketAddr], tls: Arc<rustls::ClientConfig>) -> Self {
+    /// Forwards what comes to `listener` to a master that is ready. `tls` trusts the cluster's authority.
+    pub fn start(listener: TcpListener, masters: &[Master], tls: Arc<rustls::ClientConfig>) -> Self {
         let stop = CancellationToken::new();
         let backends: Arc<[Backend]> = masters
             .iter()
-            .map(|address| Backend { address: *address, ready: AtomicBool::new(true), cuts: watch::Sender::new(0) })
+            .map(|master| Backend {
+                master: master.clone(),
+                ready: AtomicBool::new(true),
+                leads: AtomicBool::new(false),
+                cuts: watch::Sender::new(0),
+            })
             .collect();
         for index in 0..backends.len() {
             tokio::spawn(stop.clone().run_until_cancelled_owned(probe(Arc::clone(&backends), index, Arc::clone(&tls))));
@@ -104,7 +123,7 @@ impl Forwarder {
     pub fn start_inside(
         netns: &Arc<OwnedFd>,
         listener: std::net::TcpListener,
-        masters: &[SocketAddr],
+        masters: &[Master],
         tls: Arc<rustls::ClientConfig>,
     ) -> io::Result<Self> {
         listener.set_nonblocking(true)?;
@@ -137,7 +156,7 @@ impl Forwarder {
 async fn probe(backends: Arc<[Backend]>, index: usize, tls: Arc<rustls::ClientConfig>) {
     let backend = &backends[index];
     let config = Config {
-        servers: vec![format!("https://{}", backend.address)],
+        servers: vec![format!("https://{}", backend.master.address)],
         tls,
         token: None,
         user_agent: "trierarch-forwarder".to_owned(),
@@ -155,14 +174,16 @@ async fn probe(backends: Arc<[Backend]>, index: usize, tls: Arc<rustls::ClientCo
     let mut looks = Looks::default();
     loop {
         ticks.tick().await;
-        let look = match client.raw(Request::get("/readyz")).await {
+        let answer = client.raw(Request::get("/readyz")).await;
+        backend.leads.store(answer.as_ref().is_ok_and(|answer| answer.headers.contains_key(LEADER_HEADER)), Ordering::Relaxed);
+        let look = match answer {
             Ok(answer) if answer.status.is_success() => Look::Ready,
             Ok(_) => Look::NotReady,
             Err(_) => Look::Silent,
         };
         let ready = look == Look::Ready;
         if backend.ready.swap(ready, Ordering::Relaxed) != ready {
-            tracing::info!(master = %backend.address, ready, "Master changed its readiness");
+            tracing::info!(master = %backend.master.address, ready, "Master changed its readiness");
         }
         let is_another_ready = backends.iter().enumerate().any(|(other, backend)| other != index && backend.ready.load(Ordering::Relaxed));
         if looks.take(look, is_another_ready) {
@@ -178,7 +199,8 @@ async fn accept(listener: TcpListener, backends: Arc<[Backend]>) {
         tokio::select! {
             accepted = listener.accept() => match accepted {
                 Ok((client, _)) => {
-                    let first = next.fetch_add(1, Ordering::Relaxed);
+                    let leader = backends.iter().position(|backend| backend.leads.load(Ordering::Relaxed));
+                    let first = leader.unwrap_or_else(|| next.fetch_add(1, Ordering::Relaxed));
                     connections.spawn(forward(client, Arc::clone(&backends), first));
                 }
                 Err(error) => {
@@ -200,26 +222,54 @@ fn order(ready: &[bool], first: usize) -> Vec<usize> {
     good
 }
 
-async fn forward(mut client: TcpStream, backends: Arc<[Backend]>, first: usize) {
+async fn forward(client: TcpStream, backends: Arc<[Backend]>, first: usize) {
     let ready: Vec<bool> = backends.iter().map(|backend| backend.ready.load(Ordering::Relaxed)).collect();
     for index in order(&ready, first) {
         let backend = &backends[index];
-        match tokio::time::timeout(TIMEOUT, TcpStream::connect(backend.address)).await {
-            Ok(Ok(mut server)) => {
-                // small frames of exec and watch must not wait for each other
-                let prepared = client.set_nodelay(true).and_then(|()| server.set_nodelay(true));
-                let _as_it_is = setsockopt(&client, SndBuf, &BUFFER_BYTES).and_then(|()| setsockopt(&server, RcvBuf, &BUFFER_BYTES));
-                if prepared.is_ok() {
-                    let mut cuts = backend.cuts.subscribe();
-                    // ends with either side, or when the master stops serving; a broken connection is the client's to notice
-                    tokio::select! {
-                        () = pass(&mut client, &mut server) => {}
-                        _ = cuts.changed() => {}
+        match tokio::time::timeout(TIMEOUT, TcpStream::connect(backend.master.address)).await {
+            Ok(Ok(server)) => {
+                let mut cuts = backend.cuts.subscribe();
+                let cut = async move { drop(cuts.changed().await) };
+                // the connection that was made has shown that the master is not cut off
+                return match handed(&client, &backend.master.handover).await {
+                    Ok(master) => {
+                        drop(server);
+                        stand_by(client, master, cut).await;
                     }
-                }
-                return;
+                    Err(_) => copy_between(client, server, cut).await,
+                };
             }
             _ => backend.ready.store(false, Ordering::Relaxed),
+        }
+    }
+}
+
+async fn handed(client: &TcpStream, handover: &Path) -> io::Result<UnixStream> {
+    let master = UnixStream::connect(handover).await?;
+    hand_over(&master, client.as_fd()).await?;
+    Ok(master)
+}
+
+/// Keeps a client's socket until the master is done with it, so that it can be cut even if the master stands still.
+async fn stand_by(client: TcpStream, mut master: UnixStream, cut: impl Future<Output = ()>) {
+    // what the client sends wakes nobody here any more
+    let Ok(client) = client.into_std() else { return };
+    let mut nothing = sink();
+    tokio::select! {
+        _ = copy(&mut master, &mut nothing) => {}
+        () = cut => drop(client.shutdown(std::net::Shutdown::Both)),
+    }
+}
+
+/// Ends with either side, or when it is cut; a broken connection is the client's to notice.
+async fn copy_between(mut client: TcpStream, mut server: TcpStream, cut: impl Future<Output = ()>) {
+    // small frames of exec and watch must not wait for each other
+    let prepared = client.set_nodelay(true).and_then(|()| server.set_nodelay(true));
+    let _as_it_is = setsockopt(&client, SndBuf, &BUFFER_BYTES).and_then(|()| setsockopt(&server, RcvBuf, &BUFFER_BYTES));
+    if prepared.is_ok() {
+        tokio::select! {
+            () = pass(&mut client, &mut server) => {}
+            () = cut => {}
         }
     }
 }
@@ -256,7 +306,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::Look::{NotReady, Ready, Silent};
-    use super::{Looks, order, pass};
+    use super::{Looks, order, pass, stand_by};
 
     /// Both ends of a connection.
     async fn connection() -> (TcpStream, TcpStream) {
@@ -296,6 +346,24 @@ mod tests {
         client.read_to_string(&mut answer).await.expect("it ends");
         assert_eq!((question.as_str(), answer.as_str()), ("question", "answer"));
         passing.await.expect("it ends");
+    }
+
+    #[tokio::test]
+    async fn a_client_is_cut_off_from_a_master_that_holds_its_socket_and_stands_still() {
+        let (mut client, near) = connection().await;
+        let _the_masters = std::os::fd::AsFd::as_fd(&near).try_clone_to_owned().expect("a copy");
+        let (master, _stays_open) = tokio::net::UnixStream::pair().expect("a pair");
+        stand_by(near, master, async {}).await;
+        assert_eq!(client.read(&mut [0]).await.expect("it ends"), 0);
+    }
+
+    #[tokio::test]
+    async fn a_handed_connection_ends_with_its_master() {
+        let (mut client, near) = connection().await;
+        let (master, other_end) = tokio::net::UnixStream::pair().expect("a pair");
+        drop(other_end);
+        stand_by(near, master, std::future::pending()).await;
+        assert_eq!(client.read(&mut [0]).await.expect("it ends"), 0);
     }
 
     /// After which of these looks connections are cut, each with whether another master is ready then.

@@ -28,10 +28,12 @@ pub fn are_kept(data_dir: &Path) -> bool {
 /// The cluster does not answer, or the note cannot be written.
 pub async fn note(topology: &Topology) -> anyhow::Result<usize> {
     let (client, _) = kubeconfig::client(&[topology.kubeconfig()], None, "trierarch-down")?;
-    let list: Value = client.get(VOLUMES).await.context("only a running cluster knows whose its volumes are: trierarch up, then try again")?;
+    let list: Value =
+        client.get(VOLUMES).await.context("only a running cluster knows whose its volumes are: trierarch up, then try again")?;
     let mut volumes: Vec<Value> = list["items"].as_array().into_iter().flatten().filter_map(successor).collect();
     // of an `up` that did not get to create them
-    let earlier: Vec<Value> = read(&topology.data_dir)?.into_iter().filter(|old| volumes.iter().all(|new| name(new) != name(old))).collect();
+    let earlier: Vec<Value> =
+        read(&topology.data_dir)?.into_iter().filter(|old| volumes.iter().all(|new| name(new) != name(old))).collect();
     volumes.extend(earlier);
     let write = || -> anyhow::Result<()> {
         let mut file = tempfile::Builder::new().prefix(NOTE).tempfile_in(&topology.data_dir)?;

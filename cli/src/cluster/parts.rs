@@ -83,6 +83,8 @@ pub fn master(topology: &Topology, host: &Host, program: &Path) -> anyhow::Resul
         .args(["--listen", &format!("{}:{API_PORT}", host.address)])
         .args(["--peer-listen", &format!("{}:{PEER_PORT}", host.address)])
         .args(["--san", "127.0.0.1", "--san", &topology.gateway.to_string()])
+        .arg("--handover")
+        .arg(topology.handover(host))
         .arg("--token-file")
         .arg(topology.data_dir.join("token"));
     if topology.experiments {

@@ -25,7 +25,7 @@ use trierarch_network::{NetnsRef, firewall, netns};
 
 use super::aside::mounts_below;
 use super::cgroup;
-use super::forward::Forwarder;
+use super::forward::{Forwarder, Master};
 use super::host::{self, NODE_NAMESPACES};
 use super::loopback_proxy;
 use super::open_files::OpenFiles;
@@ -213,7 +213,11 @@ impl Supervisor {
         }
         let authority = std::fs::read_to_string(topology.data_dir.join("authority.pem")).context("cannot read the cluster's authority")?;
         let tls = trierarch_client::tls::config(&authority, None)?;
-        let masters: Vec<_> = topology.masters.iter().map(|host| (host.address, API_PORT).into()).collect();
+        let masters: Vec<_> = topology
+            .masters
+            .iter()
+            .map(|host| Master { address: (host.address, API_PORT).into(), handover: topology.handover(host) })
+            .collect();
         Forwarder::start_inside(&switch, listener, &masters, Arc::new(tls)).context("cannot lead clients to the masters")
     }
 

@@ -208,6 +208,11 @@ impl Topology {
         run_dir(&self.data_dir)
     }
 
+    /// The socket through which a master takes clients over.
+    pub fn handover(&self, host: &Host) -> PathBuf {
+        self.run_dir().join(format!("{}.sock", host.name))
+    }
+
     /// The file by which a host's network namespace is held.
     pub fn netns(&self, host: &Host) -> PathBuf {
         self.run_dir().join("netns").join(&host.name)

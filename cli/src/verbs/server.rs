@@ -68,6 +68,9 @@ pub struct Args {
     /// A part of a cluster of `up`, which has a kubeconfig and tokens of its own
     #[arg(long, hide = true)]
     pub supervised: bool,
+    /// A socket to make, through which the supervisor of `up` hands clients over
+    #[arg(long, hide = true, requires = "supervised")]
+    pub handover: Option<PathBuf>,
     #[command(flatten)]
     pub networks: Networks,
     /// Seconds that the certificates which this master issues to itself are valid; it renews them after two thirds of that
@@ -147,8 +150,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     }
     args.backups.restore(&args.data_dir, token)?;
     crate::data_dir::find_images(&images_dir)?;
-    let mut extras =
-        Extras { dns_names: args.sans.iter().filter(|name| name.parse::<IpAddr>().is_err()).cloned().collect(), backups, on_serving: None };
+    let dns_names = args.sans.iter().filter(|name| name.parse::<IpAddr>().is_err()).cloned().collect();
+    let mut extras = Extras { dns_names, backups, handover: args.handover, on_serving: None };
     if !args.supervised {
         extras.on_serving = Some(Box::new(move || {
             // what a service prints goes to the journal, which is no place for tokens

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use trierarch_api::{ApiError, Registry};
 use trierarch_raft::{Store, View};
@@ -24,6 +25,7 @@ use crate::pipeline::quota_lines::Lines;
 use crate::request::RequestInfo;
 use crate::settings::Settings;
 pub use crate::view::{StoreSnapshot, expired, object_of, store_error, too_large_resource_version};
+use crate::watch_pace::WatchPace;
 use crate::webhook_pool::Pool;
 
 /// The API of one master.
@@ -42,6 +44,7 @@ pub struct ApiServer {
     pub(crate) unread: Arc<Unread>,
     pub(crate) heavy: Heavy,
     pub(crate) first_events: FirstEvents,
+    pub(crate) watch_pace: Mutex<WatchPace>,
     pub(crate) webhooks: Pool,
     pub(crate) stopping: CancellationToken,
 }
@@ -78,6 +81,7 @@ impl ApiServer {
             unread: Arc::default(),
             heavy: Heavy::default(),
             first_events: FirstEvents::default(),
+            watch_pace: Mutex::new(WatchPace::new(clock::monotonic())),
             webhooks: Pool::default(),
             stopping: CancellationToken::new(),
             store,
@@ -141,9 +145,14 @@ impl ApiServer {
     }
 }
 
-/// How many connections there may be. Each takes a file, and the store needs some, too.
-fn limits(settings: &Settings) -> Limits {
+/// How many files connections may take: the store needs some, too.
+pub(crate) fn files_for_connections() -> usize {
     let files = nix::sys::resource::getrlimit(nix::sys::resource::Resource::RLIMIT_NOFILE).map_or(u64::MAX, |(soft, _)| soft);
-    let all = settings.connections_max.min(usize::try_from(files / 4 * 3).unwrap_or(usize::MAX));
+    usize::try_from(files / 4 * 3).unwrap_or(usize::MAX)
+}
+
+/// How many connections there may be.
+fn limits(settings: &Settings) -> Limits {
+    let all = settings.connections_max.min(files_for_connections());
     Limits { all, unproven: settings.unproven_connections_max.min(all / 2) }
 }

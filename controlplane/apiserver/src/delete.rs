@@ -12,11 +12,12 @@ use trierarch_api::{ApiError, GroupResource, Kind, Object, ObjectKey, Path, Prob
 use crate::apiserver::ApiServer;
 use crate::call::{Admitted, Answer};
 use crate::list;
+use crate::pipeline::basis::state;
 use crate::pipeline::commit::{self, Companions, Expect, Outcome};
 use crate::pipeline::review::{Review, Subject};
 use crate::pipeline::{Ctx, admit, decode, encode, metadata};
 use crate::table::Include;
-use crate::write::{object_namespace, state, stored_row};
+use crate::write::{object_namespace, stored_row};
 use crate::{service_ip, versions};
 
 const ORPHAN: &str = "orphan";
@@ -173,7 +174,8 @@ pub(crate) async fn collection_request(admitted: &Admitted<'_>, kind: &Arc<Kind>
         }
     }
     let list_meta = json!({ "resourceVersion": snapshot.revision().to_string() });
-    let writer = list::Writer { server: Arc::clone(admitted.server), kind: Arc::clone(kind), chosen, include: Include::Metadata };
+    let writer =
+        crate::list_writer::Writer { server: Arc::clone(admitted.server), kind: Arc::clone(kind), chosen, include: Include::Metadata };
     // this runs on the threads for heavy work already (`dispatch::weight`): asking for their room twice would be waiting for oneself
     writer.answer(items, &list_meta, usize::MAX).ok_or_else(|| ApiError::internal("a list without limits came to an end"))
 }

@@ -9,6 +9,8 @@ use crate::call::Answer;
 use crate::metrics::{Levels, Metrics};
 use crate::request::Options;
 
+/// In a ready leader's answer to `/readyz`, for what balances clients: the other masters must ask it for every read and write.
+pub const LEADER_HEADER: &str = "trierarch-leader";
 /// How long a quorum is waited for.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -52,6 +54,8 @@ pub(crate) async fn all(server: &ApiServer, which: &str, options: &Options) -> A
         Answer::text(503, format!("{text}{name} check failed\n"))
     } else if options.get("verbose").is_some() {
         Answer::text(200, format!("{text}{name} check passed\n"))
+    } else if which == "/readyz" && server.store.leadership().borrow().established {
+        Answer::text(200, "ok").header(LEADER_HEADER, "true")
     } else {
         Answer::text(200, "ok")
     }

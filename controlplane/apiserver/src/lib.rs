@@ -36,6 +36,7 @@ pub mod pipeline;
 pub mod delete;
 mod first_events;
 pub mod list;
+mod list_writer;
 mod node_outlines;
 mod node_peers;
 pub mod patch;
@@ -43,6 +44,7 @@ pub mod read;
 pub mod resource_metrics;
 pub mod table;
 pub mod watch;
+mod watch_pace;
 pub mod write;
 
 pub mod aggregation;
@@ -66,6 +68,7 @@ pub mod server;
 
 pub use apiserver::ApiServer;
 pub use config::{Config, ServiceAccountKeys, Settings};
+pub use connection::handover::hand_over;
 pub use identity::User;
 pub use local::Local;
-pub use server::{ServerHandle, serve};
+pub use server::{ServerHandle, serve, serve_with_handover};

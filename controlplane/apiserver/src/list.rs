@@ -1,30 +1,24 @@
 //! Lists: one snapshot, cut into pages that agree with each other, written straight from stored bytes where nothing must be looked at.
 //!
-//! A short list is answered at once, where it was asked for. A long one is cut and encoded by other threads, and plain JSON is not made before
-//! its client reads it.
+//! A short list is answered at once, where it was asked for. A long one is cut by other threads; `list_writer.rs` makes its bytes.
 
 use std::cell::Cell;
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use bytes::{BufMut as _, Bytes, BytesMut};
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
-use trierarch_api::{
-    ApiError, FieldSelector, IndexTerm, Kind, LabelSelector, Object, ObjectKey, Path, Problems, Snapshot as _, object, protobuf,
-};
+use serde_json::json;
+use trierarch_api::{ApiError, FieldSelector, IndexTerm, Kind, LabelSelector, Object, ObjectKey, Path, Problems, Snapshot as _};
 use trierarch_raft::Record;
 
-use crate::apiserver::ApiServer;
-use crate::call::{Admitted, Answer, Body, Made};
-use crate::connection::unread::Basis;
+use crate::call::{Admitted, Answer};
 use crate::heavy::HEAVY_BYTES;
-use crate::negotiate::{self, Chosen, Encoding, Form};
-use crate::pipeline::encode;
+use crate::list_writer::Writer;
 use crate::read;
 use crate::request::Options;
-use crate::table::{self, Include};
+use crate::table::Include;
 use crate::view::{StoreSnapshot, object_of, store_error};
 
 /// Which objects of a resource a client wants.
@@ -141,9 +135,6 @@ const SHORT_RECORDS: usize = 2000;
 /// A selector so long takes as much for each object as all else does.
 const SHORT_SELECTOR_BYTES: usize = 256;
 const SHORT_BYTES: usize = 64 * 1024;
-/// Longer answers are made in pieces of this size, as they are read.
-const PIECE_BYTES: usize = 32 * 1024;
-const WHOLE_BYTES_MAX: usize = 128 * 1024;
 
 /// The records of a list, in order, and their revision.
 struct Source {
@@ -164,15 +155,6 @@ struct Question {
     namespace: Option<String>,
     selection: Selection,
     limit: usize,
-}
-
-/// Writes objects as a list.
-pub(crate) struct Writer {
-    pub(crate) server: Arc<ApiServer>,
-    /// The row through which they are seen.
-    pub(crate) kind: Arc<Kind>,
-    pub(crate) chosen: Chosen,
-    pub(crate) include: Include,
 }
 
 /// Answers a list.
@@ -238,74 +220,6 @@ impl Question {
             }
         }
         self.writer.answer(page.items, &list_meta, bytes_max)
-    }
-}
-
-impl Writer {
-    /// The objects of these records as an answer, if no more than so many bytes of them must be encoded at once.
-    pub(crate) fn answer(&self, items: Vec<Arc<Record>>, list_meta: &Value, bytes_max: usize) -> Option<Answer> {
-        let content_type = self.chosen.content_type();
-        if self.chosen != negotiate::JSON {
-            let bytes: usize = items.iter().map(|record| record.value.len()).sum();
-            return (bytes <= bytes_max).then(|| Answer::full(200, content_type, self.write(&items, list_meta)));
-        }
-        let basis = Basis {
-            revision: items.iter().map(|record| record.revision).max().unwrap_or(0),
-            bytes: items.iter().map(|record| record.value.len()).sum(),
-        };
-        let mut pieces = Plain::new(self, items, list_meta);
-        let first = pieces.next(WHOLE_BYTES_MAX).unwrap_or_default();
-        if pieces.is_done() {
-            return Some(Answer::full(200, content_type, first));
-        }
-        let rest = std::iter::from_fn(move || pieces.next(PIECE_BYTES));
-        let made = Made { pieces: Box::new(std::iter::once(first).chain(rest)), basis };
-        let headers = vec![("content-type".to_owned(), content_type.to_owned())];
-        Some(Answer { code: 200, headers, body: Body::Made(made) })
-    }
-}
-
-/// A list as JSON, made from stored bytes piece by piece.
-struct Plain {
-    server: Arc<ApiServer>,
-    kind: Arc<Kind>,
-    items: std::vec::IntoIter<Arc<Record>>,
-    /// What comes before the next item; `None` when all has been said.
-    before: Option<Bytes>,
-}
-
-impl Plain {
-    fn new(writer: &Writer, items: Vec<Arc<Record>>, list_meta: &Value) -> Self {
-        let kind = Arc::clone(&writer.kind);
-        let head =
-            format!("{{\"kind\":\"{}\",\"apiVersion\":\"{}\",\"metadata\":{list_meta},\"items\":[", kind.list_kind(), kind.api_version());
-        Self { server: Arc::clone(&writer.server), kind, items: items.into_iter(), before: Some(Bytes::from(head)) }
-    }
-
-    fn is_done(&self) -> bool {
-        self.before.is_none()
-    }
-
-    /// The next piece, about so long.
-    fn next(&mut self, bytes: usize) -> Option<Bytes> {
-        let mut out = BytesMut::with_capacity(1024);
-        while out.len() < bytes {
-            let before = self.before.take()?;
-            out.put_slice(&before);
-            let Some(record) = self.items.next() else {
-                out.put_slice(b"]}");
-                return Some(out.freeze());
-            };
-            if self.kind.stored_as.is_none() {
-                object::splice(&record.value, record.split, record.revision, &mut out);
-            } else if let Some(object) = object_of(&self.server.registry, &record) {
-                encode::append_json(&object, &self.kind, &mut out);
-            } else {
-                out.put_slice(b"{}");
-            }
-            self.before = Some(if self.items.len() > 0 { Bytes::from_static(b",") } else { Bytes::new() });
-        }
-        Some(out.freeze())
     }
 }
 
@@ -425,35 +339,6 @@ impl Question {
         };
         let last_key = items.last().map(|record| record.key.clone());
         (looked_at.get() <= records_max).then_some(Page { items, more, remaining, last_key })
-    }
-}
-
-impl Writer {
-    /// The items in any form but plain JSON.
-    fn write(&self, items: &[Arc<Record>], list_meta: &Value) -> Bytes {
-        let Self { kind, chosen, include, .. } = self;
-        let objects = || items.iter().filter_map(|record| object_of(&self.server.registry, record));
-        let value = match chosen.form {
-            Form::Object if chosen.encoding == Encoding::Protobuf => {
-                let items = objects().map(|object| encode::shared_value(&object, kind));
-                let list = kind.list_kind();
-                return Bytes::from(protobuf::list_to_bytes(&kind.api_version(), &list, list_meta, items).unwrap_or_default());
-            }
-            Form::Object => {
-                let items: Vec<Value> = objects().map(|object| encode::value_of(&object, kind)).collect();
-                json!({"kind": kind.list_kind(), "apiVersion": kind.api_version(), "metadata": list_meta, "items": items})
-            }
-            Form::Metadata => {
-                let items: Vec<Value> = objects().map(|object| encode::partial(&object)).collect();
-                json!({"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1", "metadata": list_meta, "items": items})
-            }
-            Form::Table => {
-                let now = crate::clock::now();
-                let rows = objects().map(|object| table::row(kind, &encode::value_of(&object, kind), *include, now)).collect();
-                table::table(kind, rows, list_meta.clone(), true)
-            }
-        };
-        encode::write(&value, *chosen)
     }
 }
 

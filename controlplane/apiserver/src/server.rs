@@ -2,19 +2,22 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::unix::net::UnixListener;
+use std::rc::Rc;
 use std::sync::Arc;
 
-use actix_service::{fn_factory, fn_service};
+use actix_service::{ServiceFactory, fn_factory, fn_service};
 use actix_web::dev::{Server, ServerHandle as ActixHandle};
+use arc_swap::ArcSwap;
+use futures::FutureExt as _;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use tokio::net::TcpStream;
 use trierarch_api::Registry;
 use trierarch_raft::Store;
 
-use crate::apiserver::{ApiServer, SetupError};
+use crate::apiserver::{ApiServer, SetupError, files_for_connections};
 use crate::authenticate::x509;
-use crate::config::Config;
+use crate::config::{Config, Extra};
 use crate::connection::{self, Worker};
 
 const DRAIN_SECONDS: u64 = 5;
@@ -53,39 +56,58 @@ impl ServerHandle {
 /// # Errors
 /// [`SetupError`] for unusable keys, certificates and sockets.
 pub fn serve(config: Config, store: Store, registry: Arc<Registry>) -> Result<ServerHandle, SetupError> {
+    serve_with_handover(config, None, store, registry)
+}
+
+/// As [`serve`], also for connections that a process of this machine [hands over](crate::hand_over) through `handover`.
+///
+/// # Errors
+/// As there.
+pub fn serve_with_handover(
+    mut config: Config,
+    handover: Option<UnixListener>,
+    store: Store,
+    registry: Arc<Registry>,
+) -> Result<ServerHandle, SetupError> {
     let workers = config.settings.workers.max(1);
     raise_file_limit();
+    if handover.is_some() {
+        // such a connection takes two files
+        config.settings.connections_max = config.settings.connections_max.min(files_for_connections() / 2);
+    }
     let api = ApiServer::new(config.settings, store, registry)?;
+    let parts = (Arc::clone(&api), config.tls, config.extra);
     let mut addresses = Vec::new();
     // how many connections there may be is decided when they are there: by who they are
     let mut builder =
         Server::build().workers(workers).disable_signals().shutdown_timeout(DRAIN_SECONDS).max_concurrent_connections(usize::MAX >> 8);
     for listener in &config.listeners {
-        let listener = listener.try_clone()?;
+        let (listener, parts) = (listener.try_clone()?, parts.clone());
         addresses.push(listener.local_addr()?);
-        let (api, tls, extra) = (Arc::clone(&api), Arc::clone(&config.tls), config.extra.clone());
-        builder = builder.listen("api", listener, move || {
-            let (api, tls, extra) = (Arc::clone(&api), Arc::clone(&tls), extra.clone());
-            fn_factory(move || {
-                let (api, tls, extra) = (Arc::clone(&api), Arc::clone(&tls), extra.clone());
-                async move {
-                    let worker = Worker::new(api, tls, extra.as_ref()).await?;
-                    Ok::<_, ()>(fn_service(move |tcp: TcpStream| {
-                        let serving = connection::serve(worker.clone(), tcp);
-                        async move {
-                            serving.await;
-                            Ok::<(), ()>(())
-                        }
-                    }))
-                }
-            })
-        })?;
+        builder = builder.listen("api", listener, move || service(parts.clone(), connection::serve))?;
+    }
+    if let Some(listener) = handover {
+        builder = builder.listen_uds("handover", listener, move || service(parts.clone(), connection::serve_handed))?;
     }
     tokio::spawn(connection::look_after_answers(Arc::clone(&api)));
     let server = builder.run();
     let actix = server.handle();
     let task = tokio::spawn(server);
     Ok(ServerHandle { api, addresses, actix, task })
+}
+
+/// What one thread does with the connections of one listener.
+fn service<S: 'static, F: Future<Output = ()> + 'static>(
+    (api, tls, extra): (Arc<ApiServer>, Arc<ArcSwap<rustls::ServerConfig>>, Option<Extra>),
+    serve: fn(Rc<Worker>, S) -> F,
+) -> impl ServiceFactory<S, Config = (), Response = (), Error = (), InitError = ()> {
+    fn_factory(move || {
+        let (api, tls, extra) = (Arc::clone(&api), Arc::clone(&tls), extra.clone());
+        async move {
+            let worker = Worker::new(api, tls, extra.as_ref()).await?;
+            Ok(fn_service(move |stream: S| serve(Rc::clone(&worker), stream).map(Ok)))
+        }
+    })
 }
 
 /// Lets this process open as many files as it may: each connection is one. The usual limit is for programs that use select(2).

@@ -10,6 +10,8 @@ use rustls_pki_types::CertificateDer;
 
 /// A year: as long as the token of a pod's volume lasts for clients that never read it again.
 const TOKEN_SECONDS_MAX: i64 = 365 * 24 * 3600;
+/// All writes pass raft's one thread, which so many keep busy.
+const WORKERS_MAX: usize = 16;
 
 /// Facts of the cluster that requests are answered with.
 #[derive(Clone)]
@@ -86,7 +88,7 @@ impl Settings {
             connections_max: 50_000,
             unproven_connections_max: 1000,
             watcher_patience: Duration::from_secs(60),
-            workers: 2,
+            workers: std::thread::available_parallelism().map_or(1, usize::from).clamp(2, WORKERS_MAX),
         }
     }
 }

@@ -4,7 +4,7 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use futures::StreamExt as _;
@@ -139,6 +139,7 @@ pub(crate) async fn start(
         initial: None,
         events: VecDeque::new(),
         due: None,
+        paused_until: None,
         ended: false,
         sent: 0,
         converted: HashMap::new(),
@@ -189,6 +190,8 @@ struct Watch {
     /// Changes that are still to be told, and until when others wait for it if they must.
     events: VecDeque<Arc<Event>>,
     due: Option<Deadline>,
+    /// It takes no further changes before: see `watch_pace.rs`.
+    paused_until: Option<Instant>,
     ended: bool,
     sent: u64,
     /// What is told next and is not stored as this row shows it, by uid and revision.
@@ -355,10 +358,16 @@ impl Watch {
             }
             if !self.events.is_empty() {
                 self.tell();
+                if self.events.is_empty() && !self.queue.is_empty() {
+                    self.paused_until = self.server.watch_pace.lock().wrote(clock::monotonic());
+                }
                 continue;
             }
             // all that was read for it has gone
             self.due = None;
+            if let Some(until) = self.paused_until.take() {
+                tokio::time::sleep_until(until.into()).await;
+            }
             let stopping = self.server.stopping.clone();
             let watcher = self.watcher.as_mut()?;
             let wait = if self.bookmarks { self.until.left().min(self.next_bookmark.left()) } else { self.until.left() };
@@ -392,6 +401,13 @@ impl Watch {
     }
 
     fn told(&mut self, event: &Event) -> Option<Bytes> {
+        // who sees everything need not look at the objects when another watcher has encoded the change
+        if self.kind.custom.is_none() && self.name.is_none() && self.selection.is_everything() {
+            let told = transition(event.kind, event.previous.as_ref().map(|_| true), true)?;
+            if let Some(line) = self.encoded(event, self.id(told)) {
+                return Some(line);
+            }
+        }
         let object = self.object(&event.record)?;
         let previous = event.previous.as_ref().and_then(|record| self.object(record));
         let before = previous.as_ref().map(|object| self.sees(object));
@@ -408,14 +424,20 @@ impl Watch {
             return Some(line);
         }
         let id = self.id(told);
-        if let Some((_, line)) = event.encoded.lock().iter().find(|(known, _)| *known == id) {
-            self.headers_sent = true;
-            return Some(line.clone());
+        if let Some(line) = self.encoded(event, id) {
+            return Some(line);
         }
         let line = self.line(told, &shown, event.revision);
         let mut encoded = event.encoded.lock();
         encoded.retain(|(known, _)| known % MOMENT != id % MOMENT);
         encoded.push((id, line.clone()));
+        self.headers_sent = true;
+        Some(line)
+    }
+
+    /// The change as another watcher has been told it.
+    fn encoded(&mut self, event: &Event, id: u32) -> Option<Bytes> {
+        let line = event.encoded.lock().iter().find(|(known, _)| *known == id)?.1.clone();
         self.headers_sent = true;
         Some(line)
     }
@@ -447,7 +469,7 @@ impl Watch {
             };
             return self.frame(told.as_str(), &value);
         }
-        let mut out = BytesMut::with_capacity(1024);
+        let mut out = BytesMut::with_capacity(if self.form == Form::Object { object.stored().0.len() + 96 } else { 1024 });
         out.put_slice(format!("{{\"type\":\"{}\",\"object\":", told.as_str()).as_bytes());
         match self.form {
             Form::Object if revision == object.resource_version => encode::append_json(object, &self.kind, &mut out),

@@ -9,11 +9,11 @@ use trierarch_api::{ApiError, Kind, Object, Path, Problems, Reason, Snapshot as 
 use crate::apiserver::ApiServer;
 use crate::call::{Admitted, Answer};
 use crate::pipeline::attempt::Attempt;
+use crate::pipeline::basis::Basis;
 use crate::pipeline::commit::Outcome;
 use crate::pipeline::convert::convert;
 use crate::pipeline::{Ctx, admit, decode, encode, metadata};
 use crate::request::RequestInfo;
-use crate::view::StoreSnapshot;
 use crate::{definitions, versions};
 
 /// How often a generated name may collide, or a creation lose a race for what it needs, before the client hears of it.
@@ -52,17 +52,6 @@ pub(crate) fn object_namespace<'a>(kind: &Kind, namespace: &'a str) -> &'a str {
     if kind.namespaced_scope() { namespace } else { "" }
 }
 
-/// The state that a write is decided on. A write that loses a race is decided again, until its time is over.
-///
-/// # Errors
-/// 503 or 504.
-pub(crate) async fn state(server: &ApiServer, ctx: &Ctx) -> Result<StoreSnapshot, ApiError> {
-    if ctx.deadline.passed() {
-        return Err(ApiError::new(Reason::Timeout, "Timeout: request did not complete within the allotted time"));
-    }
-    if ctx.local { Ok(server.snapshot()) } else { server.fresh_snapshot(ctx.deadline).await }
-}
-
 /// The row in which a write through this one is decided: see [`Attempt::kind`].
 pub(crate) fn stored_row(server: &ApiServer, kind: &Arc<Kind>) -> Arc<Kind> {
     let resource = kind.stored_as.as_ref().filter(|_| kind.custom.is_none());
@@ -98,8 +87,8 @@ async fn create_new(
     let mut last = None;
     // new definitions all compete for names
     let mut turn = if kind.is(&DEFINITIONS) { Some(server.quota_lines.turn("~definitions").await) } else { None };
-    for _ in 0..TRIES {
-        let snapshot = state(server, ctx).await?;
+    for tries in 0..TRIES {
+        let basis = Basis::take(server, ctx, tries == 0).await?;
         let kind = &definitions::current(&server.registry, kind)?;
         let mut object = value.clone();
         if generates {
@@ -107,12 +96,18 @@ async fn create_new(
             metadata::of(&mut object).insert("name".to_owned(), name.into());
         }
         let name = metadata::text(&object, "name").to_owned();
-        let attempt = Attempt { server, ctx, snapshot: &snapshot, kind, seen_as: requested, applied };
-        admit::namespace_lives(&snapshot, kind, &value)?;
-        match Box::pin(attempt.create(object, &uid)).await? {
+        let attempt = Attempt { server, ctx, basis: &basis, kind, seen_as: requested, applied };
+        let outcome = match admit::namespace_lives(&basis.snapshot, kind, &value) {
+            Ok(()) => Box::pin(attempt.create(object, &uid)).await,
+            Err(refusal) => Err(refusal),
+        };
+        if !basis.holds(server, ctx, outcome.as_ref()).await? {
+            continue;
+        }
+        match outcome? {
             Outcome::Done(stored) => {
                 // a dry run commits nothing, so it must look itself
-                if ctx.dry_run && snapshot.get(&kind.storage(), &stored.namespace, &stored.name).is_some() {
+                if ctx.dry_run && basis.snapshot.get(&kind.storage(), &stored.namespace, &stored.name).is_some() {
                     if generates {
                         continue;
                     }
@@ -175,66 +170,82 @@ pub struct Updated {
 /// Everything that can be wrong with the new state; 404 and 409.
 pub async fn update(server: &ApiServer, ctx: &Ctx, target: &Target<'_>, source: Source<'_>) -> Result<Updated, ApiError> {
     let kind = &stored_row(server, target.kind);
+    let mut is_first = true;
     loop {
-        let snapshot = state(server, ctx).await?;
+        let basis = Basis::take(server, ctx, std::mem::take(&mut is_first)).await?;
         let kind = &definitions::current(&server.registry, kind)?;
-        let found = snapshot.get(&kind.storage(), target.namespace, target.name);
-        let Some(old) = found else {
-            return missing(server, ctx, target, source).await;
+        let Some(old) = basis.snapshot.get(&kind.storage(), target.namespace, target.name) else {
+            let outcome = missing(server, ctx, target, &source).await.map(Outcome::Done);
+            if !basis.holds(server, ctx, outcome.as_ref()).await? {
+                continue;
+            }
+            match outcome {
+                Ok(Outcome::Done(object)) => return Ok(Updated { object, created: true }),
+                Err(error) if error.reason != Reason::AlreadyExists => return Err(error),
+                // another write has created it meanwhile: this one changes that
+                _ => continue,
+            }
         };
-        let shown = versions::object(server, kind, Arc::clone(&old)).await?;
-        let seen = encode::value_of(&shown, target.kind);
-        let (mut new, applied) = match &source {
-            Source::Whole(value) => (value.clone(), false),
-            Source::From(change) => (change(Some(&seen))?, false),
-            Source::Applied(change) => (change(Some(&seen))?, true),
-        };
-        convert(target.kind, kind, &mut new);
-        metadata::settle_namespace(kind, &mut new, target.namespace)?;
-        if metadata::text(&new, "name") != old.name {
-            return Err(ApiError::bad_request(format!(
-                "the name of the object ({}) does not match the name on the URL ({})",
-                metadata::text(&new, "name"),
-                old.name
-            )));
+        let applied = matches!(source, Source::Applied(_));
+        let outcome = replace(Attempt { server, ctx, basis: &basis, kind, seen_as: target.kind, applied }, target, &source, &old).await;
+        if !basis.holds(server, ctx, outcome.as_ref()).await? {
+            continue;
         }
-        let expected = metadata::expected_version(&new)?;
-        if let Some(version) = expected.filter(|version| *version != old.resource_version) {
-            tracing::trace!(version, resource_version = old.resource_version, "Met a stale writer");
-            return Err(ApiError::modified(&target.kind.group_resource(), &old.name));
-        }
-        if expected.is_none() && !kind.rules.unconditional_update {
-            let mut problems = Problems::default();
-            problems.invalid(&Path::new("metadata").child("resourceVersion"), 0, "must be specified for an update");
-            // upstream's error names the resource here, not the kind
-            let named = Kind { kind: kind.plural.clone(), ..(**kind).clone() };
-            return Err(ApiError::invalid(&named, &old.name, &problems));
-        }
-        if matches!(source, Source::Whole(_)) {
-            metadata::check_identity(&new, &old)?;
-        } else {
-            metadata::check_uid(kind, &new, &old)?;
-        }
-        if !ctx.local {
-            metadata::check_times(kind, &new, &old.value())?;
-        }
-        // whether losing the race is the client's affair
-        let stated = matches!(source, Source::Whole(_)) && expected.is_some();
-        let attempt = Attempt { server, ctx, snapshot: &snapshot, kind, seen_as: target.kind, applied };
-        match Box::pin(attempt.replace(&old, shown.value(), new, target.sub)).await? {
-            Outcome::Done(object) => return Ok(Updated { object: versions::object(server, kind, object).await?, created: false }),
-            Outcome::Lost if stated => return Err(ApiError::modified(&target.kind.group_resource(), &old.name)),
-            Outcome::Lost | Outcome::CompanionLost(_) => {}
-        }
-        if ctx.local {
+        let modified = || ApiError::modified(&target.kind.group_resource(), target.name);
+        match (outcome?, &source) {
+            (Outcome::Done(object), _) => return Ok(Updated { object: versions::object(server, kind, object).await?, created: false }),
+            // losing the race is the affair of a client that said which version it had seen
+            (Outcome::Lost, Source::Whole(sent)) if metadata::expected_version(sent)?.is_some() => return Err(modified()),
             // the local view has not caught up with what the store refused: the caller looks again
-            return Err(ApiError::modified(&target.kind.group_resource(), target.name));
+            _ if ctx.local => return Err(modified()),
+            _ => {}
         }
     }
 }
 
-async fn missing(server: &ApiServer, ctx: &Ctx, target: &Target<'_>, source: Source<'_>) -> Result<Updated, ApiError> {
-    let creates = match &source {
+/// One attempt to put what follows from `source` in the place of `old`.
+async fn replace(attempt: Attempt<'_>, target: &Target<'_>, source: &Source<'_>, old: &Arc<Object>) -> Result<Outcome, ApiError> {
+    let Attempt { server, ctx, kind, .. } = attempt;
+    let shown = versions::object(server, kind, Arc::clone(old)).await?;
+    let mut new = match source {
+        Source::Whole(value) => value.clone(),
+        Source::From(change) | Source::Applied(change) => change(Some(&encode::shared_value(&shown, target.kind)))?,
+    };
+    convert(target.kind, kind, &mut new);
+    metadata::settle_namespace(kind, &mut new, target.namespace)?;
+    if metadata::text(&new, "name") != old.name {
+        return Err(ApiError::bad_request(format!(
+            "the name of the object ({}) does not match the name on the URL ({})",
+            metadata::text(&new, "name"),
+            old.name
+        )));
+    }
+    let expected = metadata::expected_version(&new)?;
+    if let Some(version) = expected.filter(|version| *version != old.resource_version) {
+        tracing::trace!(version, resource_version = old.resource_version, "Met a stale writer");
+        return Err(ApiError::modified(&target.kind.group_resource(), &old.name));
+    }
+    if expected.is_none() && !kind.rules.unconditional_update {
+        let mut problems = Problems::default();
+        problems.invalid(&Path::new("metadata").child("resourceVersion"), 0, "must be specified for an update");
+        // upstream's error names the resource here, not the kind
+        let named = Kind { kind: kind.plural.clone(), ..(**kind).clone() };
+        return Err(ApiError::invalid(&named, &old.name, &problems));
+    }
+    if matches!(source, Source::Whole(_)) {
+        metadata::check_identity(&new, old)?;
+    } else {
+        metadata::check_uid(kind, &new, old)?;
+    }
+    if !ctx.local {
+        metadata::check_times(kind, &new, &old.value())?;
+    }
+    Box::pin(attempt.replace(old, shown.value(), new, target.sub)).await
+}
+
+/// Creates the object of an update that has found none, where that may be done.
+async fn missing(server: &ApiServer, ctx: &Ctx, target: &Target<'_>, source: &Source<'_>) -> Result<Arc<Object>, ApiError> {
+    let creates = match source {
         Source::Whole(_) => target.sub.is_none() && target.kind.rules.create_on_update && target.kind.allows(Verb::Create),
         Source::From(_) => false,
         Source::Applied(_) => target.sub.is_none(),
@@ -247,7 +258,7 @@ async fn missing(server: &ApiServer, ctx: &Ctx, target: &Target<'_>, source: Sou
         server.authorize(&ctx.user, &creation(target))?;
     }
     let (mut value, applied) = match source {
-        Source::Whole(value) => (value, false),
+        Source::Whole(value) => (value.clone(), false),
         Source::From(change) => (change(None)?, false),
         Source::Applied(change) => (change(None)?, true),
     };
@@ -259,8 +270,7 @@ async fn missing(server: &ApiServer, ctx: &Ctx, target: &Target<'_>, source: Sou
         ));
     }
     metadata::of(&mut value).remove("resourceVersion");
-    let object = Box::pin(create_new(server, ctx, target.kind, target.namespace, value, applied)).await?;
-    Ok(Updated { object, created: true })
+    Box::pin(create_new(server, ctx, target.kind, target.namespace, value, applied)).await
 }
 
 /// The creation of an object, as authorization sees it.

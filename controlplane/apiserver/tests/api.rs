@@ -109,6 +109,57 @@ async fn objects_live_and_die() {
     server.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn of_applies_that_find_nothing_one_creates_and_the_others_change() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Standalone::start(dir.path(), 0).await;
+    let client = Caller::admin(&server);
+    for round in 0..10 {
+        let name = format!("raced-{round}");
+        let applies = (0..8).map(async |writer| {
+            let config = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": name}, "data": {format!("k{writer}"): ""}});
+            client.send("PATCH", &format!("{MAPS}/{name}?fieldManager=m{writer}"), "application/apply-patch+yaml", &config).await.0
+        });
+        let mut codes = futures::future::join_all(applies).await;
+        codes.sort_unstable();
+        assert_eq!(codes, [200, 200, 200, 200, 200, 200, 200, 201]);
+    }
+    server.stop().await;
+}
+
+/// Lists beyond 128 KiB are made in pieces.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_long_list_is_the_same_in_every_form() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Standalone::start(dir.path(), 0).await;
+    let client = Caller::admin(&server);
+    for number in 0..40 {
+        let mut object = map(&format!("long-{number:02}"), "1");
+        object["metadata"]["annotations"] = json!({"a": "\"é".repeat(2000)});
+        assert_eq!(client.post(MAPS, object).await.0, 201);
+    }
+    let read = async |query: &str, accept: &str| whole(client.raw("GET", &format!("{MAPS}{query}"), &[("accept", accept)], "").await).await.unwrap();
+    let parsed = async |query: &str, accept: &str| serde_json::from_slice::<Value>(&read(query, accept).await).unwrap();
+    let names = |list: &Value| list["items"].as_array().unwrap().iter().map(|item| item["metadata"].clone()).collect::<Vec<_>>();
+    let plain = parsed("", "application/json").await;
+    assert_eq!(names(&plain).len(), 40);
+    // the second time from what the first has kept
+    for _ in 0..2 {
+        assert_eq!(names(&trierarch_api::protobuf::to_json(&read("", "application/vnd.kubernetes.protobuf").await).unwrap()), names(&plain));
+    }
+    for form in ["Table", "PartialObjectMetadataList"] {
+        let accept = format!("application/json;as={form};v=v1;g=meta.k8s.io");
+        // an indented list is made at once, from one value
+        let (mut pieces, mut at_once) = (parsed("", &accept).await, parsed("?pretty=true", &accept).await);
+        for list in [&mut pieces, &mut at_once] {
+            // the age
+            list.get_mut("rows").and_then(Value::as_array_mut).into_iter().flatten().for_each(|row| row["cells"][2] = Value::Null);
+        }
+        assert_eq!(pieces, at_once, "{form}");
+    }
+    server.stop().await;
+}
+
 /// More writers than a write may reasonably lose races against, one after the other.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn whoever_states_no_version_loses_no_race() {

@@ -64,6 +64,13 @@ impl Core {
         }
     }
 
+    /// The term in which this member leads, as far as it knows, and the last index that anybody may have seen if it does.
+    pub(crate) fn presumed_index(&self) -> Option<(Term, u64)> {
+        let leadership = *self.leadership.borrow();
+        let leads = leadership.established && self.no_quorum.borrow().is_none() && !self.faults().is_paused();
+        leads.then(|| (leadership.term, self.last_known(leadership.term).0))
+    }
+
     /// The last index that anybody may have seen, once a majority has confirmed that this member leads; `None` if too few do.
     async fn confirmed_index(&self) -> Option<u64> {
         let own = self.config.node_id;

@@ -21,7 +21,7 @@ use hyper::service::service_fn;
 use hyper::{Request, Response, Version};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
@@ -29,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 mod activity;
 pub(crate) mod crowd;
 mod extra;
+pub(crate) mod handover;
 mod outgoing;
 mod respond;
 mod socket;
@@ -122,6 +123,14 @@ pub(crate) async fn serve(worker: Rc<Worker>, tcp: TcpStream) {
     }
     // what still answers in it ends, too
     end.cancel();
+}
+
+/// Serves the connection that comes by `stream`, and closes that afterwards.
+pub(crate) async fn serve_handed(worker: Rc<Worker>, stream: UnixStream) {
+    match handover::take_over(&stream).await {
+        Ok(tcp) => serve(worker, tcp).await,
+        Err(error) => tracing::debug!(%error, "Could not take a connection over"),
+    }
 }
 
 async fn converse(worker: Rc<Worker>, tcp: TcpStream, address: Option<SocketAddr>, place: Arc<Place>) {

@@ -8,17 +8,17 @@ use trierarch_api::{ApiError, Kind, Object, Subresource};
 use trierarch_raft::Guard;
 
 use crate::apiserver::ApiServer;
+use crate::pipeline::basis::Basis;
 use crate::pipeline::commit::{self, Companions, Expect, Outcome};
 use crate::pipeline::review::{Review, Subject};
 use crate::pipeline::{Ctx, admit, convert, metadata, quota, validate};
-use crate::view::StoreSnapshot;
 use crate::{definitions, service_ip, subresource, versions};
 
 /// A write that is decided on one snapshot.
 pub(crate) struct Attempt<'a> {
     pub(crate) server: &'a ApiServer,
     pub(crate) ctx: &'a Ctx,
-    pub(crate) snapshot: &'a StoreSnapshot,
+    pub(crate) basis: &'a Basis,
     /// The row in which the steps see the object: the one that stores it, but for a custom object the one that was asked.
     pub(crate) kind: &'a Arc<Kind>,
     /// The row through which the client sees it.
@@ -30,7 +30,7 @@ pub(crate) struct Attempt<'a> {
 impl<'a> Attempt<'a> {
     /// Stores an object under a name that is free.
     pub(crate) async fn create(self, mut object: Value, uid: &str) -> Result<Outcome, ApiError> {
-        let Self { server, ctx, snapshot, kind, seen_as, applied } = self;
+        let Self { server, ctx, basis: Basis { snapshot, .. }, kind, seen_as, applied } = self;
         metadata::create(kind, &mut object, uid, ctx.now);
         kind.fill(&mut object);
         if !applied {
@@ -49,6 +49,7 @@ impl<'a> Attempt<'a> {
         kind.fill(&mut object);
         (kind.rules.prepare_create)(&mut object, &ctx.facts());
         let mut companions = service_ip::on_create(snapshot, &server.settings, kind, &mut object)?;
+        companions.guards.extend(self.basis.guard());
         self.define(&mut object, &Value::Null, &mut companions)?;
         convert::finish(kind, &mut object);
 
@@ -80,7 +81,7 @@ impl<'a> Attempt<'a> {
         mut new: Value,
         sub: Option<Subresource>,
     ) -> Result<Outcome, ApiError> {
-        let Self { server, ctx, snapshot, kind, seen_as, applied } = self;
+        let Self { server, ctx, basis: Basis { snapshot, .. }, kind, seen_as, applied } = self;
         kind.fill(&mut new);
         if !applied {
             metadata::record_manager(ctx, seen_as, kind, Some(&old_value), &mut new, sub);
@@ -104,6 +105,7 @@ impl<'a> Attempt<'a> {
             None => service_ip::on_update(snapshot, &server.settings, kind, &mut new, &old_value)?,
             Some(_) => Companions::default(),
         };
+        companions.guards.extend(self.basis.guard());
         self.define(&mut new, &old_value, &mut companions)?;
         convert::finish(kind, &mut new);
 
@@ -136,14 +138,14 @@ impl<'a> Attempt<'a> {
         let subresource = sub.map_or(self.ctx.subresource.as_str(), |sub| sub.as_str());
         let subject = Subject { operation, seen_as: self.seen_as, held: self.kind, subresource, namespace, name };
         // a binding is reviewed as what it is, not as a change of its pod
-        Review::of(self.server, self.ctx, self.snapshot, &subject).filter(|_| sub != Some(Subresource::Binding))
+        Review::of(self.server, self.ctx, &self.basis.snapshot, &subject).filter(|_| sub != Some(Subresource::Binding))
     }
 
     /// What a definition needs, or an object of one.
     fn define(&self, new: &mut Value, old: &Value, companions: &mut Companions) -> Result<(), ApiError> {
         companions.guards.extend(definitions::guard(self.kind, metadata::text(new, "name"), old.is_null())?);
         if self.kind.is(&DEFINITIONS)
-            && let Some((guard, op)) = definitions::name(self.snapshot, &self.server.registry, new, old, self.ctx.now)
+            && let Some((guard, op)) = definitions::name(&self.basis.snapshot, &self.server.registry, new, old, self.ctx.now)
         {
             companions.guards.push(guard);
             companions.ops.push(op);

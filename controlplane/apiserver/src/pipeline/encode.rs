@@ -47,7 +47,7 @@ pub fn append_json(object: &Object, requested: &Kind, out: &mut BytesMut) {
 pub fn object(object: &Object, requested: &Arc<Kind>, chosen: Chosen, include: table::Include) -> Bytes {
     match chosen.form {
         Form::Object if chosen.encoding == Encoding::Json && !chosen.pretty => {
-            let mut out = BytesMut::with_capacity(1024);
+            let mut out = BytesMut::with_capacity(object.stored().0.len() + 48);
             append_json(object, requested, &mut out);
             out.freeze()
         }
@@ -64,7 +64,7 @@ pub fn object(object: &Object, requested: &Arc<Kind>, chosen: Chosen, include: t
 
 /// `PartialObjectMetadata` of an object.
 pub fn partial(object: &Object) -> Value {
-    json!({ "kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object.value()["metadata"] })
+    json!({ "kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object.value_in_passing()["metadata"] })
 }
 
 /// A write's answer, with what the client was warned of.

@@ -4,6 +4,7 @@
 
 pub mod admit;
 pub(crate) mod attempt;
+pub(crate) mod basis;
 pub mod commit;
 pub mod convert;
 pub mod decode;

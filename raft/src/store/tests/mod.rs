@@ -568,6 +568,25 @@ async fn leadership_moves_and_the_old_term_is_fenced() {
     cluster.close_all().await;
 }
 
+#[tokio::test]
+async fn only_a_leader_presumes_its_view_and_only_its_term_proves_it() {
+    let cluster = Cluster::start(3).await;
+    let (old, follower) = (cluster.leader().await, cluster.follower().await);
+    assert!(cluster.store(follower).leader_view(TIMEOUT).await.is_none());
+    let mut term = 0;
+    for round in 0..50 {
+        // acknowledged by a follower, which may have applied it before the leader
+        let written = revision(cluster.store(follower).txn(put("a", &round.to_string()), TIMEOUT).await.unwrap());
+        let (presumed, view) = cluster.store(old).leader_view(TIMEOUT).await.unwrap();
+        assert_eq!(view.revision(), written);
+        term = presumed;
+    }
+    cluster.store(old).transfer_leadership(Some(follower)).await.unwrap();
+    let stale = cluster.store(old).txn(Txn { guards: vec![Guard::Term(term)], ..put("a", "stale") }, TIMEOUT).await.unwrap();
+    assert!(matches!(stale, Committed::Refused(_)), "{stale:?}");
+    cluster.close_all().await;
+}
+
 /// A member that was asked and saw the new leader before the old one's answer asked the new leader, too.
 #[tokio::test]
 async fn a_hand_over_to_anybody_is_one_election() {

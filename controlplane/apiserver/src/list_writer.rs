@@ -1,0 +1,213 @@
+//! The objects of a list as the bytes of an answer. The usual forms are made piece by piece, as their client reads them.
+
+use std::sync::Arc;
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use trierarch_api::{Kind, Object, object, protobuf};
+use trierarch_raft::Record;
+
+use crate::apiserver::ApiServer;
+use crate::call::{Answer, Body, Made};
+use crate::connection::unread::Basis;
+use crate::heavy::HEAVY_BYTES;
+use crate::negotiate::{self, Chosen, Encoding, Form};
+use crate::pipeline::encode;
+use crate::table::{self, Include};
+use crate::view::object_of;
+
+/// Longer answers are made in pieces of this size, as they are read.
+const PIECE_BYTES: usize = 32 * 1024;
+const WHOLE_BYTES_MAX: usize = 128 * 1024;
+
+/// Writes objects as a list.
+#[derive(Clone)]
+pub(crate) struct Writer {
+    pub(crate) server: Arc<ApiServer>,
+    /// The row through which they are seen.
+    pub(crate) kind: Arc<Kind>,
+    pub(crate) chosen: Chosen,
+    pub(crate) include: Include,
+}
+
+/// An object as an item of a list in protobuf. Kept with the object: it is a tenth of the parsed JSON, and informers all ask for the same.
+struct ProtobufItem(Bytes);
+
+impl Writer {
+    /// The objects of these records as an answer, if no more than so many bytes of them must be encoded at once.
+    pub(crate) fn answer(&self, items: Vec<Arc<Record>>, list_meta: &Value, bytes_max: usize) -> Option<Answer> {
+        let Self { kind, chosen, .. } = self;
+        let basis = Basis {
+            revision: items.iter().map(|record| record.revision).max().unwrap_or(0),
+            bytes: items.iter().map(|record| record.value.len()).sum(),
+        };
+        let is_compact = chosen.encoding == Encoding::Json && !chosen.pretty;
+        // pieces are made by the thread that serves the connection
+        let is_light = || kind.custom.is_none() && items.iter().all(|record| record.value.len() < HEAVY_BYTES);
+        let pieces = if *chosen == negotiate::JSON || (is_compact && is_light()) {
+            self.in_json(items, list_meta)
+        } else if basis.bytes > bytes_max {
+            return None;
+        } else if (chosen.encoding, chosen.form) == (Encoding::Protobuf, Form::Object) {
+            self.in_protobuf(&items, list_meta)
+        } else {
+            return Some(Answer::full(200, chosen.content_type(), self.at_once(&items, list_meta)));
+        };
+        Some(pieces.into_answer(chosen.content_type(), basis))
+    }
+
+    /// The list without items. In each form they are its last member.
+    fn frame(&self, list_meta: &Value) -> String {
+        match self.chosen.form {
+            Form::Object => format!(
+                r#"{{"kind":"{}","apiVersion":"{}","metadata":{list_meta},"items":[]}}"#,
+                self.kind.list_kind(),
+                self.kind.api_version()
+            ),
+            Form::Metadata => {
+                format!(r#"{{"kind":"PartialObjectMetadataList","apiVersion":"meta.k8s.io/v1","metadata":{list_meta},"items":[]}}"#)
+            }
+            Form::Table => table::table(&self.kind, Vec::new(), list_meta.clone(), true).to_string(),
+        }
+    }
+
+    fn in_json(&self, items: Vec<Arc<Record>>, list_meta: &Value) -> Pieces {
+        let mut head = Bytes::from(self.frame(list_meta));
+        let tail = head.split_off(head.len() - "]}".len());
+        let (writer, now, mut items, mut is_first) = (self.clone(), crate::clock::now(), items.into_iter(), true);
+        let write_item = move |out: &mut BytesMut| {
+            let Some(record) = items.next() else { return false };
+            if !std::mem::take(&mut is_first) {
+                out.put_u8(b',');
+            }
+            writer.json_item(&record, now, out);
+            true
+        };
+        Pieces { head, write_item: Box::new(write_item), tail: Some(tail) }
+    }
+
+    fn json_item(&self, record: &Record, now: Timestamp, out: &mut BytesMut) {
+        let Self { server, kind, chosen, include } = self;
+        if chosen.form == Form::Object && kind.stored_as.is_none() {
+            return object::splice(&record.value, record.split, record.revision, out);
+        }
+        let Some(object) = object_of(&server.registry, record) else { return out.put_slice(b"{}") };
+        match chosen.form {
+            Form::Object => encode::append_json(&object, kind, out),
+            Form::Metadata => put_partial(&object.value_in_passing(), out),
+            Form::Table => {
+                let value = self.value(&object);
+                out.put_slice(br#"{"cells":"#);
+                put_json(&Value::Array(kind.cells(&value, now)), out);
+                out.put_slice(br#","object":"#);
+                match include {
+                    Include::None => out.put_slice(b"null"),
+                    Include::Metadata => put_partial(&value, out),
+                    Include::Object => put_json(&value, out),
+                }
+                out.put_u8(b'}');
+            }
+        }
+    }
+
+    fn in_protobuf(&self, items: &[Arc<Record>], list_meta: &Value) -> Pieces {
+        let (api_version, list) = (self.kind.api_version(), self.kind.list_kind());
+        let encode = |object: &Object| Bytes::from(protobuf::list_item(&api_version, &list, &self.value(object)).unwrap_or_default());
+        let item = |object: Arc<Object>| match self.kind.stored_as {
+            None => object.derived(|| ProtobufItem(encode(&object))).0.clone(),
+            Some(_) => encode(&object),
+        };
+        let items: Vec<Bytes> = self.objects(items).map(item).collect();
+        let (head, tail) = protobuf::list_frame(&api_version, &list, list_meta, items.iter().map(Bytes::len).sum()).unwrap_or_default();
+        let mut items = items.into_iter();
+        let write_item = move |out: &mut BytesMut| items.next().map(|item| out.put_slice(&item)).is_some();
+        Pieces { head: head.into(), write_item: Box::new(write_item), tail: Some(tail.into()) }
+    }
+
+    /// The rare forms.
+    fn at_once(&self, items: &[Arc<Record>], list_meta: &Value) -> Bytes {
+        let Self { kind, chosen, include, .. } = self;
+        let objects = self.objects(items);
+        let value = match chosen.form {
+            Form::Object => {
+                let items: Vec<Value> = objects.map(|object| Arc::unwrap_or_clone(self.value(&object))).collect();
+                json!({"kind": kind.list_kind(), "apiVersion": kind.api_version(), "metadata": list_meta, "items": items})
+            }
+            Form::Metadata => {
+                let items: Vec<Value> = objects.map(|object| encode::partial(&object)).collect();
+                json!({"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1", "metadata": list_meta, "items": items})
+            }
+            Form::Table => {
+                let now = crate::clock::now();
+                let rows = objects.map(|object| table::row(kind, &self.value(&object), *include, now)).collect();
+                table::table(kind, rows, list_meta.clone(), true)
+            }
+        };
+        encode::write(&value, *chosen)
+    }
+
+    fn objects(&self, items: &[Arc<Record>]) -> impl Iterator<Item = Arc<Object>> {
+        items.iter().filter_map(|record| object_of(&self.server.registry, record))
+    }
+
+    /// The object as this row shows it. One list must not leave every object parsed, at ten times its size.
+    fn value(&self, object: &Object) -> Arc<Value> {
+        if encode::converts(&self.kind, &object.kind) { Arc::new(encode::value_of(object, &self.kind)) } else { object.value_in_passing() }
+    }
+}
+
+fn put_json(value: &Value, out: &mut BytesMut) {
+    thread_local! {
+        /// JSON is written in many small parts, which a `Vec` takes faster.
+        static TEXT: std::cell::RefCell<Vec<u8>> = const { std::cell::RefCell::new(Vec::new()) };
+    }
+    TEXT.with_borrow_mut(|text| {
+        text.clear();
+        serde_json::to_writer(&mut *text, value).expect("memory takes every byte");
+        out.put_slice(text);
+    });
+}
+
+fn put_partial(object: &Value, out: &mut BytesMut) {
+    out.put_slice(br#"{"apiVersion":"meta.k8s.io/v1","kind":"PartialObjectMetadata","metadata":"#);
+    put_json(&object["metadata"], out);
+    out.put_u8(b'}');
+}
+
+/// A list that is being written.
+struct Pieces {
+    /// Empty once it is written.
+    head: Bytes,
+    /// Appends the next item, and says whether there was one.
+    write_item: Box<dyn FnMut(&mut BytesMut) -> bool + Send>,
+    /// `None` when all has been said.
+    tail: Option<Bytes>,
+}
+
+impl Pieces {
+    fn into_answer(mut self, content_type: &str, basis: Basis) -> Answer {
+        let first = self.next(WHOLE_BYTES_MAX, basis.bytes.min(WHOLE_BYTES_MAX)).unwrap_or_default();
+        if self.tail.is_none() {
+            return Answer::full(200, content_type, first);
+        }
+        let rest = std::iter::from_fn(move || self.next(PIECE_BYTES, PIECE_BYTES));
+        let made = Made { pieces: Box::new(std::iter::once(first).chain(rest)), basis };
+        Answer { code: 200, headers: vec![("content-type".to_owned(), content_type.to_owned())], body: Body::Made(made) }
+    }
+
+    /// The next piece: what ends with the first item beyond `bytes`.
+    fn next(&mut self, bytes: usize, expected_bytes: usize) -> Option<Bytes> {
+        self.tail.as_ref()?;
+        // with room for the item that ends it
+        let mut out = BytesMut::with_capacity(expected_bytes + expected_bytes / 4 + 256);
+        out.put_slice(&std::mem::take(&mut self.head));
+        while out.len() < bytes {
+            if !(self.write_item)(&mut out) {
+                out.put_slice(&self.tail.take()?);
+                break;
+            }
+        }
+        Some(out.freeze())
+    }
+}

@@ -1,0 +1,49 @@
+//! How often watchers are written to. A write to a socket costs as much as a hundred events in it, so when very many are due, those who have
+//! just had one gather what comes until the next interval. A watcher's first event after a pause never waits.
+
+use std::time::{Duration, Instant};
+
+const INTERVAL: Duration = Duration::from_millis(100);
+/// Of all watchers together, in one interval, before any waits.
+const WRITES_MAX: u32 = 500;
+
+/// The writes of the present interval.
+pub(crate) struct WatchPace {
+    until: Instant,
+    writes: u32,
+}
+
+impl WatchPace {
+    pub(crate) fn new(now: Instant) -> Self {
+        Self { until: now, writes: 0 }
+    }
+
+    /// Counts a write to a watcher, and returns until when that one gets no further.
+    pub(crate) fn wrote(&mut self, now: Instant) -> Option<Instant> {
+        if now >= self.until {
+            // a crowd that has waited comes back all at once
+            let is_crowded = self.writes > WRITES_MAX * 2 && now < self.until + INTERVAL;
+            *self = Self { until: now + INTERVAL, writes: if is_crowded { WRITES_MAX } else { 0 } };
+        }
+        self.writes = self.writes.saturating_add(1);
+        (self.writes > WRITES_MAX).then_some(self.until)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn waiting(pace: &mut WatchPace, writes: u32, now: Instant) -> usize {
+        (0..writes).filter_map(|_| pace.wrote(now)).inspect(|until| assert!(*until <= now + INTERVAL)).count()
+    }
+
+    #[test]
+    fn nobody_waits_until_writes_are_many_and_nobody_afterwards() {
+        let start = crate::clock::monotonic();
+        let mut pace = WatchPace::new(start);
+        let waited = [WRITES_MAX, WRITES_MAX + 7, 3000, 3000, 10, 10].into_iter().zip(0..);
+        let waited: Vec<_> = waited.map(|(writes, turn)| waiting(&mut pace, writes, start + INTERVAL * turn)).collect();
+        assert_eq!(waited, [0, 7, 2500, 3000, 10, 0]);
+    }
+}
