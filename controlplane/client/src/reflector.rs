@@ -125,10 +125,10 @@ struct Lost {
 
 async fn list<T: DeserializeOwned + Send + Sync>(client: &Client, path: &str, shared: &Shared<T>) -> Result<String, Lost> {
     let restart = |error| Lost { error, resume: None };
-    let answer: Value = client.get(path).await.map_err(restart)?;
+    let mut answer: Value = client.get(path).await.map_err(restart)?;
     let version = answer["metadata"]["resourceVersion"].as_str().unwrap_or("0").to_owned();
     let mut objects = Reflected::new();
-    if let Value::Array(items) = answer["items"].clone() {
+    if let Value::Array(items) = answer.get_mut("items").map(Value::take).unwrap_or_default() {
         for item in items {
             insert(&mut objects, item);
         }
@@ -191,8 +191,12 @@ fn key(object: &Value) -> (String, String) {
     (text("namespace"), text("name"))
 }
 
-fn insert<T: DeserializeOwned>(objects: &mut Reflected<T>, object: Value) {
+fn insert<T: DeserializeOwned>(objects: &mut Reflected<T>, mut object: Value) {
     let key = key(&object);
+    // half of most objects, and of use to the API server alone
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.remove("managedFields");
+    }
     match serde_json::from_value(object) {
         Ok(typed) => {
             objects.insert(key, Arc::new(typed));

@@ -22,6 +22,7 @@ pub mod definitions;
 pub mod departure;
 pub mod deployment;
 mod disruption;
+mod effort;
 pub mod endpoint_slice;
 pub mod endpoint_slice_mirroring;
 pub mod endpoints;

@@ -15,6 +15,7 @@ use trierarch_api::{Object, ObjectKey, Snapshot};
 use crate::action::Plan;
 use crate::clock::Clock;
 use crate::cluster::Cluster;
+use crate::effort::Effort;
 use crate::events::Recorder;
 use crate::perform::{Failure, Outcome, perform};
 use crate::work_queue::WorkQueue;
@@ -74,6 +75,7 @@ pub(crate) struct Runner {
     recorder: Recorder,
     queue: SharedQueue,
     failures: HashMap<ObjectKey, Failure>,
+    effort: Effort,
     in_flight: usize,
     timer: Option<(Timestamp, SpawnHandle)>,
 }
@@ -86,7 +88,7 @@ impl Runner {
         recorder: Recorder,
         queue: SharedQueue,
     ) -> Self {
-        Self { controller, cluster, clock, recorder, queue, failures: HashMap::new(), in_flight: 0, timer: None }
+        Self { controller, cluster, clock, recorder, queue, failures: HashMap::new(), effort: Effort::default(), in_flight: 0, timer: None }
     }
 
     fn drive(&mut self, ctx: &mut ActorShell<Self>) {
@@ -96,7 +98,10 @@ impl Runner {
             let view = self.cluster.snapshot();
             let context = Context { view: &*view, now, failure: self.failures.get(&key) };
             match catch_unwind(AssertUnwindSafe(|| self.controller.decide(&key, &context))) {
-                Ok(plan) => self.start(key, plan, ctx),
+                Ok(plan) => {
+                    let rests_until = self.effort.spent(now, (self.clock)());
+                    self.start(key, plan, rests_until, ctx);
+                }
                 Err(panic) => {
                     let text = panic
                         .downcast_ref::<String>()
@@ -119,11 +124,11 @@ impl Runner {
         self.set_timer(ctx);
     }
 
-    fn start(&mut self, key: ObjectKey, plan: Plan, ctx: &mut ActorShell<Self>) {
+    fn start(&mut self, key: ObjectKey, plan: Plan, rests_until: Option<Timestamp>, ctx: &mut ActorShell<Self>) {
         let requeue_after = plan.requeue_after;
         if plan.is_empty() {
             self.finish(&key, requeue_after, Outcome::Done);
-            return;
+            return self.release(key, rests_until, ctx);
         }
         tracing::debug!(
             controller = self.controller.name(),
@@ -139,6 +144,7 @@ impl Runner {
         ctx.spawn(work.into_actor(self).map(move |outcome, runner, ctx| {
             runner.in_flight -= 1;
             runner.finish(&key, requeue_after, outcome);
+            runner.release(key, rests_until, ctx);
             runner.drive(ctx);
         }));
     }
@@ -168,7 +174,16 @@ impl Runner {
         if let Some(delay) = requeue_after {
             queue.add_at(key.clone(), now.saturating_add(delay).unwrap_or(now));
         }
-        queue.done(key);
+    }
+
+    /// Lets a key be taken from the queue again.
+    fn release(&self, key: ObjectKey, rests_until: Option<Timestamp>, ctx: &mut ActorShell<Self>) {
+        let rest = rests_until.and_then(|until| Duration::try_from(until.duration_since((self.clock)())).ok());
+        let Some(rest) = rest else { return self.queue.0.lock().done(&key) };
+        ctx.run_later(rest, move |runner, ctx| {
+            runner.queue.0.lock().done(&key);
+            runner.drive(ctx);
+        });
     }
 
     fn set_timer(&mut self, ctx: &mut ActorShell<Self>) {

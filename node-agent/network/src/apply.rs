@@ -96,6 +96,8 @@ pub enum PodNetworkError {
     Netns { id: String, source: NetnsError },
     #[error("kernel settings of pod {id}")]
     PodSetting { id: String, source: SysctlError },
+    #[error("network namespace of the node")]
+    NodeNetns(#[source] NetnsError),
     #[error("kernel settings of the node")]
     NodeSetting(#[source] SysctlError),
     #[error("links of the node")]
@@ -112,6 +114,7 @@ pub enum PodNetworkError {
 #[derive(Clone)]
 pub struct PodNetwork {
     node: Arc<Mutex<Node>>,
+    netns: Arc<std::os::fd::OwnedFd>,
 }
 
 /// What one change at a time works on.
@@ -133,8 +136,11 @@ impl PodNetwork {
     /// # Errors
     /// The kernel refuses something.
     pub async fn open(config: PodNetworkConfig) -> Result<PodNetwork, PodNetworkError> {
-        let node = tokio::task::spawn_blocking(move || Node::open(config)).await??;
-        Ok(PodNetwork { node: Arc::new(Mutex::new(node)) })
+        let open = move || {
+            let netns = netns::current().map_err(PodNetworkError::NodeNetns)?;
+            Ok(PodNetwork { node: Arc::new(Mutex::new(Node::open(config)?)), netns })
+        };
+        tokio::task::spawn_blocking(open).await?
     }
 
     /// Gives the pod its address, link and routes. Repeating it repairs what is missing and returns the same address.
@@ -152,8 +158,17 @@ impl PodNetwork {
     /// # Errors
     /// The kernel refuses.
     pub async fn detach(&self, id: &str) -> Result<(), PodNetworkError> {
-        let id = id.to_owned();
-        self.perform(move |node| node.detach(&id)).await
+        let (id, node, netns) = (id.to_owned(), Arc::clone(&self.node), Arc::clone(&self.netns));
+        let detach = move || {
+            // The kernel takes tens of milliseconds to let go of a link: other pods must not wait for that.
+            let failed = |source| PodNetworkError::Links { id: id.clone(), source };
+            let mut links = Links::inside(netns::borrow(&netns)).map_err(failed)?;
+            if let Some(link) = links.find(&plan::link_name(&id)).map_err(failed)? {
+                links.delete(link.index).map_err(failed)?;
+            }
+            node.lock().release(&id)
+        };
+        tokio::task::spawn_blocking(detach).await?
     }
 
     /// The attached pods.
@@ -315,11 +330,8 @@ impl Node {
         inside.set_neighbour(eth0, GATEWAY, NODE_MAC)
     }
 
-    fn detach(&mut self, id: &str) -> Result<(), PodNetworkError> {
-        let failed = |source| PodNetworkError::Links { id: id.to_owned(), source };
-        if let Some(link) = self.links.find(&plan::link_name(id)).map_err(failed)? {
-            self.links.delete(link.index).map_err(failed)?;
-        }
+    /// Frees the host ports and the address of a pod without a link.
+    fn release(&mut self, id: &str) -> Result<(), PodNetworkError> {
         if self.host_ports.remove(id).is_some() {
             self.save_host_ports()?;
             self.update_rules()?;

@@ -168,7 +168,7 @@ macro_rules! wire_enums {
 wire_structs! {
     /// How a process gets into its cgroup.
     struct CgroupJoin {
-        /// cgroup v1: `cgroup.procs` files that the process writes itself to.
+        /// cgroup v1: `tasks` files that the process writes itself to.
         procs: Vec<PathBuf>,
         /// cgroup v2: the directory that the process is cloned into.
         v2_dir: Option<PathBuf>,

@@ -15,14 +15,23 @@ const QUEUE: usize = 1024;
 const MESSAGE_BYTES_MAX: usize = 4096;
 /// Keys remembered to count repetitions.
 const REMEMBERED: usize = 4096;
+/// Events that are written at the same time.
+const AT_ONCE: usize = 64;
 
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Draft {
-    object: String,
+    object: Value,
     namespace: String,
     kind: &'static str,
     reason: String,
     message: String,
+}
+
+impl Draft {
+    /// What repetitions have in common.
+    fn key(&self) -> String {
+        let [kind, name, uid, field] = ["kind", "name", "uid", "fieldPath"].map(|member| &self.object[member]);
+        format!("{}|{kind}|{name}|{uid}|{field}|{}|{}|{}", self.namespace, self.kind, self.reason, self.message)
+    }
 }
 
 /// Takes events; cheap to clone.
@@ -77,47 +86,61 @@ impl Recorder {
             map.retain(|_, v| !v.is_null());
         }
         let kind = if warning { "Warning" } else { "Normal" };
-        let draft = Draft { object: object.to_string(), namespace, kind, reason: reason.to_owned(), message };
+        let draft = Draft { object, namespace, kind, reason: reason.to_owned(), message };
         if self.queue.try_send(draft).is_err() {
             tracing::debug!(reason, "Dropped an event");
         }
     }
 }
 
+/// The name of the event that was written for each key, and its count.
+type Seen = HashMap<String, (String, u32)>;
+
 async fn write_all(client: Client, node: String, mut drafts: mpsc::Receiver<Draft>) {
-    let mut seen: HashMap<String, (String, u32)> = HashMap::new();
-    while let Some(draft) = drafts.recv().await {
+    let (mut seen, mut waiting) = (Seen::new(), Vec::new());
+    while drafts.recv_many(&mut waiting, AT_ONCE).await > 0 {
         if seen.len() > REMEMBERED {
             seen.clear();
         }
-        let now = k8s_time();
-        let object: Value = serde_json::from_str(&draft.object).unwrap_or_default();
-        let mut stable = object.clone();
-        if let Some(map) = stable.as_object_mut() {
-            map.remove("resourceVersion");
+        // those about one object stay in order; the others share the store's syncs
+        let mut by_object: HashMap<String, Vec<(String, Draft)>> = HashMap::new();
+        for draft in waiting.drain(..) {
+            let about = format!("{}/{}/{}", draft.namespace, draft.object["kind"], draft.object["name"]);
+            by_object.entry(about).or_default().push((draft.key(), draft));
         }
-        let key = format!("{stable}|{}|{}|{}", draft.kind, draft.reason, draft.message);
-        let collection = format!("/api/v1/namespaces/{}/events", draft.namespace);
-        if let Some((name, count)) = seen.get_mut(&key) {
-            *count += 1;
-            let patch = json!({"count": *count, "lastTimestamp": now});
-            let outcome: Result<Value, _> = client.patch(&format!("{collection}/{name}"), PatchKind::Merge, &patch).await;
-            if outcome.is_ok() {
-                continue;
+        let writes = by_object.into_values().map(|drafts| {
+            let mut own: Seen = drafts.iter().filter_map(|(key, _)| seen.remove_entry(key)).collect();
+            let (client, node) = (&client, &node);
+            async move {
+                for (key, draft) in drafts {
+                    let before = own.remove(&key);
+                    own.extend(write(client, node, draft, before).await.map(|written| (key, written)));
+                }
+                own
             }
-            seen.remove(&key);
-        }
-        let name = format!("{}.{:016x}", object["name"].as_str().unwrap_or("x"), clock::now().as_nanosecond() & i128::from(u64::MAX));
-        let event = json!({
-            "apiVersion": "v1", "kind": "Event", "metadata": {"name": name, "namespace": draft.namespace}, "involvedObject": object,
-            "reason": draft.reason, "message": draft.message, "type": draft.kind, "count": 1, "firstTimestamp": now, "lastTimestamp": now,
-            "source": {"component": "kubelet", "host": node}, "reportingComponent": "kubelet", "reportingInstance": node,
         });
-        match client.create::<Value>(&collection, &event).await {
-            Ok(_) => drop(seen.insert(key, (name, 1))),
-            Err(error) => tracing::debug!(reason = draft.reason, %error, "Could not write an event"),
+        let written = futures::future::join_all(writes).await;
+        seen.extend(written.into_iter().flatten());
+    }
+}
+
+/// Counts the event that was written `before`, or makes a new one.
+async fn write(client: &Client, node: &str, draft: Draft, before: Option<(String, u32)>) -> Option<(String, u32)> {
+    let (now, collection) = (k8s_time(), format!("/api/v1/namespaces/{}/events", draft.namespace));
+    if let Some((name, count)) = before {
+        let patch = json!({"count": count + 1, "lastTimestamp": now});
+        if client.patch::<Value>(&format!("{collection}/{name}"), PatchKind::Merge, &patch).await.is_ok() {
+            return Some((name, count + 1));
         }
     }
+    let name = format!("{}.{:016x}", draft.object["name"].as_str().unwrap_or("x"), clock::now().as_nanosecond() & i128::from(u64::MAX));
+    let event = json!({
+        "apiVersion": "v1", "kind": "Event", "metadata": {"name": name, "namespace": draft.namespace}, "involvedObject": draft.object,
+        "reason": draft.reason, "message": draft.message, "type": draft.kind, "count": 1, "firstTimestamp": now, "lastTimestamp": now,
+        "source": {"component": "kubelet", "host": node}, "reportingComponent": "kubelet", "reportingInstance": node,
+    });
+    let created = client.create::<Value>(&collection, &event).await;
+    created.inspect_err(|error| tracing::debug!(reason = draft.reason, %error, "Could not write an event")).ok().map(|_| (name, 1))
 }
 
 fn k8s_time() -> String {

@@ -31,6 +31,8 @@ const MAILBOX: usize = 256;
 const RETRY: SignedDuration = SignedDuration::from_secs(1);
 /// A status without news for anybody waits so long for more: a pod that starts says so once, not three times.
 const GATHER: SignedDuration = SignedDuration::from_millis(100);
+/// The same while pods wait for their turn to start.
+const GATHER_IN_A_CROWD: SignedDuration = SignedDuration::from_secs(2);
 /// A pod whose clients are still sent to it goes on for so long after its deletion.
 const HOLD_MAX: SignedDuration = SignedDuration::from_secs(departure::HOLD_MAX.as_secs().cast_signed());
 
@@ -40,6 +42,8 @@ pub struct PodWorker {
     vanished: bool,
     record: PodRecord,
     saved: PodRecord,
+    /// The pod as it is on disk.
+    saved_pod: Option<Arc<Pod>>,
     live: Live,
     backoff: Backoff<String>,
     /// By container; the empty name stands for volumes and sandbox.
@@ -52,6 +56,10 @@ pub struct PodWorker {
     status_retry_at: Option<Timestamp>,
     /// A status that differs only in details is written at this time, together with what else has changed by then.
     status_due: Option<Timestamp>,
+    /// Since when it may differ.
+    status_since: Option<Timestamp>,
+    /// A computed status and the stored one, of which it is known that they say the same.
+    agreed: Option<(PodStatus, Option<PodStatus>)>,
     renew_at: Option<Timestamp>,
     refreshing: bool,
     /// A source has changed since the refresh that is under way began.
@@ -72,6 +80,7 @@ impl PodWorker {
             pod,
             vanished,
             saved: PodRecord::default(),
+            saved_pod: None,
             record,
             live: Live::default(),
             backoff: Backoff::new(KUBELET),
@@ -83,6 +92,8 @@ impl PodWorker {
             status_in_flight: false,
             status_retry_at: None,
             status_due: None,
+            status_since: None,
+            agreed: None,
             renew_at: None,
             refreshing: false,
             is_stale: false,
@@ -467,16 +478,22 @@ impl PodWorker {
             return;
         }
         let dir = self.context.pod_dir(&self.uid());
+        let replace = |file: &str, text: Vec<u8>| {
+            let new = dir.join(format!("{file}.new"));
+            std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, dir.join(file)))
+        };
+        // It is read to end the pod when its object has gone, which its status has no part in.
+        let facts = |pod: &Pod| (pod.metadata.generation, pod.metadata.deletion_grace_period_seconds);
+        let is_pod_saved = self.saved_pod.as_ref().is_some_and(|saved| facts(saved) == facts(&self.pod) && saved.spec == self.pod.spec);
         let write = || -> std::io::Result<()> {
-            std::fs::create_dir_all(&dir)?;
-            for (file, text) in [("record.json", serde_json::to_vec(&self.record)?), ("pod.json", serde_json::to_vec(&*self.pod)?)] {
-                std::fs::write(dir.join(format!("{file}.new")), text)?;
-                std::fs::rename(dir.join(format!("{file}.new")), dir.join(file))?;
+            if !is_pod_saved {
+                std::fs::create_dir_all(&dir)?;
+                replace("pod.json", serde_json::to_vec(&*self.pod)?)?;
             }
-            Ok(())
+            replace("record.json", serde_json::to_vec(&self.record)?)
         };
         match write() {
-            Ok(()) => self.saved = self.record.clone(),
+            Ok(()) => (self.saved, self.saved_pod) = (self.record.clone(), Some(Arc::clone(&self.pod))),
             Err(error) => tracing::warn!(pod = self.pod.metadata.name, %error, "Could not save a pod's record"),
         }
     }
@@ -510,19 +527,24 @@ impl PodWorker {
         }
         self.status_retry_at = None;
         let status = self.status(now);
-        let old = serde_json::to_value(self.pod.status.clone().unwrap_or_default()).unwrap_or_default();
-        let new = serde_json::to_value(&status).unwrap_or_default();
-        let Some(patch) = status_patch(&old, &new) else {
-            self.status_due = None;
+        if self.agreed.as_ref().is_some_and(|(computed, stored)| *computed == status && *stored == self.pod.status) {
+            (self.status_since, self.status_due) = (None, None);
             return;
-        };
+        }
         if !pod_status::is_urgent(self.pod.status.as_ref(), &status) || self.is_between_images() {
-            let due = *self.status_due.get_or_insert(now + GATHER);
+            let is_starting = self.record.containers.is_empty() && self.live.waiting.is_empty();
+            let is_crowded = is_starting && self.context.turns.available_permits() == 0;
+            let due = *self.status_since.get_or_insert(now) + if is_crowded { GATHER_IN_A_CROWD } else { GATHER };
             if now < due {
+                self.status_due = Some(due);
                 return;
             }
         }
-        self.status_due = None;
+        (self.status_since, self.status_due) = (None, None);
+        let Some(patch) = status_patch(&json!(self.pod.status.as_ref().unwrap_or(&PodStatus::default())), &json!(status)) else {
+            self.agreed = Some((status, self.pod.status.clone()));
+            return;
+        };
         self.status_in_flight = true;
         // Until the watch brings it back, this is what the server has.
         let meta = &self.pod.metadata;
@@ -536,7 +558,7 @@ impl PodWorker {
         let work = async move {
             let outcome: Result<Value, _> = client.patch(&path, PatchKind::Strategic, &body).await;
             match outcome {
-                Ok(answer) => (true, false, serde_json::from_value::<PodStatus>(answer["status"].clone()).ok()),
+                Ok(mut answer) => (true, false, serde_json::from_value::<PodStatus>(answer["status"].take()).ok()),
                 Err(error) => {
                     let gone = error.is_not_found() || error.is_conflict();
                     tracing::debug!(%error, "Could not write a pod's status");

@@ -121,10 +121,11 @@ impl Cgroups {
             CgroupMode::None => Ok(()),
             CgroupMode::V1 => {
                 let needed = || self.mounts.iter().filter(|(name, _)| needs(resources, name));
-                let names = needed().map(|(name, _)| (*name).to_owned()).collect();
-                Cgroup::new_with_specified_controllers(Box::new(self.v1.clone()), &full, Some(names))
-                    .map_err(|error| failed(&full, error))?;
-                // the library only logs a directory that it cannot make: asking again gives the reason
+                // a cpuset takes no process until it has its parent's CPUs, which the library sees to; the others are only directories
+                if needs(resources, "cpuset") && self.dir("cpuset", path).is_some() {
+                    Cgroup::new_with_specified_controllers(Box::new(self.v1.clone()), &full, Some(vec!["cpuset".to_owned()]))
+                        .map_err(|error| failed(&full, error))?;
+                }
                 needed()
                     .try_for_each(|(_, mount)| std::fs::create_dir_all(mount.join(full.trim_start_matches('/'))))
                     .map_err(|error| failed(&full, error))
@@ -205,7 +206,8 @@ impl Cgroups {
         match self.mode {
             CgroupMode::None => CgroupJoin::default(),
             CgroupMode::V1 => {
-                let procs = self.dirs(path).iter().map(|dir| dir.join("cgroup.procs")).filter(|file| file.exists()).collect();
+                // Who joins has one thread. Moving that takes no lock over all processes, for which `cgroup.procs` waits an RCU grace period.
+                let procs = self.dirs(path).iter().map(|dir| dir.join("tasks")).filter(|file| file.exists()).collect();
                 CgroupJoin { procs, v2_dir: None }
             }
             CgroupMode::V2 => CgroupJoin { procs: Vec::new(), v2_dir: self.dirs(path).pop() },
