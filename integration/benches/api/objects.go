@@ -1,0 +1,69 @@
+// What the benchmark writes.
+package main
+
+import (
+	"fmt"
+	"strings"
+	"sync/atomic"
+)
+
+const plain = "application/json"
+
+// A kind makes objects with a label `turn` of nine digits, which changes are made to.
+type kind struct {
+	title, resource string
+	body            func(name string, number, turn int) []byte
+}
+
+var configMaps = kind{"ConfigMap", "configmaps", func(name string, _, turn int) []byte {
+	return fmt.Appendf(nil, `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":%q,"labels":{"turn":"%09d"}},"data":{"a":%q}}`, name, turn, filler[:750])
+}}
+
+// nodes are there so that their pods are not collected.
+var nodes = kind{"Node", "nodes", func(_ string, number, _ int) []byte {
+	return fmt.Appendf(nil, `{"metadata":{"name":"node-%d"}}`, number%100)
+}}
+
+var filler = strings.Repeat("x", 28<<10)
+
+// pods are stored with about 2 KiB beside the annotation. No agent runs them, and no scheduler wants them.
+func pods(annotationBytes int, onNodes bool) kind {
+	return kind{"Pod", "pods", func(name string, number, turn int) []byte {
+		node := ""
+		if onNodes {
+			node = fmt.Sprint("node-", number%100)
+		}
+		return fmt.Appendf(nil, `{"apiVersion":"v1","kind":"Pod","metadata":{"name":%q,"labels":{"turn":"%09d","group":"%d"},"annotations":{"a":%q}},`+
+			`"spec":{"schedulerName":"none","nodeName":%q,"tolerations":[{"operator":"Exists"}],"containers":[{"name":"app","image":"example.org/app:1","ports":[{"containerPort":80}],`+
+			`"resources":{"requests":{"cpu":"100m","memory":"64Mi"}}}]}}`, name, turn, number%100, filler[:annotationBytes], node)
+	}}
+}
+
+var serial atomic.Int64
+
+func next() int { return int(serial.Add(1)) }
+
+// namespace makes a new one, and returns the path of a kind's objects in it.
+func (s *server) namespace(k kind) string {
+	c, name := s.connect(), fmt.Sprint("bench-", started.Unix(), "-", next())
+	defer c.Close()
+	c.call("POST", "/api/v1/namespaces", plain, fmt.Appendf(nil, `{"metadata":{"name":%q}}`, name))
+	path := "/api/v1/namespaces/" + name
+	// Kubernetes runs without its controllers
+	c.call("PATCH", path+"/serviceaccounts/default?fieldManager=bench", applied, []byte(`{"apiVersion":"v1","kind":"ServiceAccount","metadata":{"name":"default"}}`))
+	return path + "/" + k.resource
+}
+
+const applied = "application/apply-patch+yaml"
+
+// fill creates so many objects.
+func (s *server) fill(k kind, path string, count int) {
+	var made atomic.Int64
+	together(32, func(int) {
+		c := s.connect()
+		defer c.Close()
+		for number := int(made.Add(1)); number <= count; number = int(made.Add(1)) {
+			c.call("POST", path, plain, k.body(fmt.Sprint("o-", number), number, 0))
+		}
+	})
+}
