@@ -172,7 +172,7 @@ fn main() -> ExitCode {
         let _installed = rustls::crypto::ring::default_provider().install_default();
         return kubectl::main(words);
     }
-    let cli = Cli::parse();
+    let cli = parse();
     log::start(cli.verb.default_log());
     // one provider for every TLS configuration of the process; a second call would only find it there
     let _installed = rustls::crypto::ring::default_provider().install_default();
@@ -185,6 +185,14 @@ fn main() -> ExitCode {
             }
             exit.map_or(ExitCode::FAILURE, |exit| ExitCode::from(exit.code))
         }
+    }
+}
+
+/// On a thread of its own where there is one: describing all verbs takes most of a megabyte of stack, which the main thread would keep for good.
+fn parse() -> Cli {
+    match std::thread::Builder::new().stack_size(8 << 20).spawn(Cli::parse) {
+        Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        Err(_no_thread) => Cli::parse(),
     }
 }
 
