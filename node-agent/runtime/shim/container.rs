@@ -36,6 +36,19 @@ impl Sink {
             }
         }
     }
+
+    /// Puts the rest into the pipe, where a slow client finds it also when the shim has ended with its pod.
+    fn flush_for_good(&mut self) {
+        /// What every process may ask for (`pipe-max-size`).
+        const USUAL_BYTES_MAX: usize = 1 << 20;
+        if self.pending.is_empty() {
+            return;
+        }
+        if sys::set_pipe_size(self.fd.as_fd(), self.pending.len() + USUAL_BYTES_MAX).is_err() {
+            let _ = sys::set_pipe_size(self.fd.as_fd(), USUAL_BYTES_MAX);
+        }
+        self.flush();
+    }
 }
 
 /// A container and what the shim holds of it.
@@ -195,8 +208,9 @@ impl Container {
         }
     }
 
-    /// Adds a client to the streams; descriptors in the order input, output, error.
-    pub(crate) fn attach(&mut self, mut fds: [Option<OwnedFd>; 3]) {
+    /// Adds a client to the streams; descriptors in the order input, output, error. No output is read meanwhile, so with `from_start` the
+    /// client gets each byte once.
+    pub(crate) fn attach(&mut self, mut fds: [Option<OwnedFd>; 3], from_start: bool) {
         if let Some(feeder) = fds[0].take()
             && self.stdin.is_some()
         {
@@ -204,11 +218,15 @@ impl Container {
             self.feeders.push(feeder);
         }
         for (index, fd) in fds.into_iter().skip(1).enumerate() {
-            if let (Some(fd), Some(stream)) = (fd, self.streams.get_mut(index))
-                && stream.source.is_some()
-            {
+            let (Some(fd), Some(stream)) = (fd, self.streams.get_mut(index)) else { continue };
+            let mut pending = Vec::new();
+            if let (true, Some(log)) = (from_start, &self.log) {
+                pending = log.written(stream.name);
+                pending.extend_from_slice(&stream.partial);
+            }
+            if stream.source.is_some() || !pending.is_empty() {
                 let _ = sys::set_nonblocking(fd.as_fd());
-                stream.sinks.push(Sink { fd, pending: Vec::new(), dead: false });
+                stream.sinks.push(Sink { fd, pending, dead: false });
             }
         }
     }
@@ -220,6 +238,11 @@ impl Container {
         }
         for index in 0..self.streams.len() {
             self.pump(index, true, buffer);
+        }
+        for stream in &mut self.streams {
+            stream.sinks.iter_mut().for_each(Sink::flush_for_good);
+            let ended = stream.source.is_none();
+            stream.sinks.retain(|sink| !(sink.dead || ended && sink.pending.is_empty()));
         }
         self.feeders.clear();
         self.stdin = None;
@@ -322,7 +345,7 @@ fn spawn_first(plan: &ContainerPlan, sandbox: &Sandbox, target: Option<&OwnedFd>
             return failure;
         }
         match connect_streams(&plan.process, given, true, report) {
-            Ok(()) => become_program(&plan.process, report),
+            Ok(()) => become_program(&plan.process, plan.init.0, report),
             Err(failure) => failure,
         }
     })
@@ -344,7 +367,7 @@ pub(crate) fn spawn_exec(plan: &ExecPlan, container: &Container, user_namespace:
             return failure;
         }
         match connect_streams(&plan.process, given, false, report) {
-            Ok(()) => become_program(&plan.process, report),
+            Ok(()) => become_program(&plan.process, false, report),
             Err(failure) => failure,
         }
     })

@@ -1,7 +1,7 @@
 //! Container logs in the CRI format (`<RFC 3339 time> stdout|stderr F|P <text>`), rotated by size.
 
 use std::fs::{File, OpenOptions};
-use std::io::Write;
+use std::io::{BufRead, BufReader, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -16,6 +16,8 @@ pub(crate) struct Log {
     path: PathBuf,
     file: Option<File>,
     size_bytes: u64,
+    /// What is before it in the file is of earlier runs.
+    begin_bytes: u64,
     size_max_bytes: u64,
     files_max: u32,
     out: Vec<u8>,
@@ -56,7 +58,8 @@ fn compact(ns: u64) -> String {
 
 impl Log {
     pub(crate) fn open(path: &Path, size_max_bytes: u64, files_max: u32) -> std::io::Result<Log> {
-        let mut log = Log { path: path.to_path_buf(), file: None, size_bytes: 0, size_max_bytes, files_max, out: Vec::new() };
+        let mut log =
+            Log { path: path.to_path_buf(), file: None, size_bytes: 0, begin_bytes: 0, size_max_bytes, files_max, out: Vec::new() };
         if let Some(parent) = path.parent() {
             std::fs::create_dir_all(parent)?;
         }
@@ -68,8 +71,27 @@ impl Log {
     pub(crate) fn reopen(&mut self) -> std::io::Result<()> {
         let file = OpenOptions::new().append(true).create(true).mode(MODE).open(&self.path)?;
         self.size_bytes = file.metadata()?.len();
+        self.begin_bytes = self.size_bytes;
         self.file = Some(file);
         Ok(())
+    }
+
+    /// What a stream has said since the file was opened, as the container wrote it.
+    pub(crate) fn written(&self, stream: &str) -> Vec<u8> {
+        let mut out = Vec::new();
+        let Ok(file) = File::open(&self.path).and_then(|mut file| file.seek(SeekFrom::Start(self.begin_bytes)).map(|_| file)) else {
+            return out;
+        };
+        for entry in BufReader::new(file).split(b'\n').map_while(Result::ok) {
+            let mut fields = entry.splitn(4, |&byte| byte == b' ').skip(1);
+            if let (Some(name), Some(tag), Some(text)) = (fields.next(), fields.next(), fields.next())
+                && name == stream.as_bytes()
+            {
+                out.extend_from_slice(text);
+                out.extend((tag == b"F").then_some(b'\n'));
+            }
+        }
+        out
     }
 
     /// Adds output of a stream; `partial` keeps what is not yet a line. At the end of the stream the rest is written as it is.

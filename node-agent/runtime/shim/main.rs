@@ -5,6 +5,7 @@
 //! input, or as `/pause`, which only reaps.
 
 mod container;
+mod init;
 mod log;
 mod process;
 mod protocol;
@@ -279,13 +280,15 @@ impl Shim {
                 }
                 return;
             }
-            Request::Attach { container_id, streams } => match self.container(&container_id).filter(|container| container.exit.is_none()) {
-                Some(container) => {
-                    container.attach(pick(streams, fds));
-                    Reply::Done {}
+            Request::Attach { container_id, streams, from_start } => {
+                match self.container(&container_id).filter(|container| container.exit.is_none()) {
+                    Some(container) => {
+                        container.attach(pick(streams, fds), from_start.0);
+                        Reply::Done {}
+                    }
+                    None => Reply::Failed { failure: unknown(&container_id) },
                 }
-                None => Reply::Failed { failure: unknown(&container_id) },
-            },
+            }
             Request::Resize { container_id, columns, rows } => match self.container(&container_id) {
                 Some(container) => {
                     if let Some(terminal) = &container.terminal {

@@ -92,11 +92,11 @@ pub(crate) fn connect_streams(plan: &ProcessPlan, streams: [Option<OwnedFd>; 3],
     Ok(())
 }
 
-/// Becomes the program. Returns only with a failure.
-pub(crate) fn become_program(plan: &ProcessPlan, report: &Report) -> Failure {
+/// Becomes the program, or with `init` its parent. Returns only with a failure.
+pub(crate) fn become_program(plan: &ProcessPlan, init: bool, report: &Report) -> Failure {
     match take_identity(plan, report) {
         Err(failure) => failure,
-        Ok(()) => execute(plan, report),
+        Ok(()) => execute(plan, init, report),
     }
 }
 
@@ -170,7 +170,7 @@ fn c_strings(strings: &[OsString]) -> Outcome<Vec<CString>> {
     strings.iter().map(sys::c_path).collect::<io::Result<_>>().map_err(failure("exec", "an argument holds a NUL byte"))
 }
 
-fn execute(plan: &ProcessPlan, report: &Report) -> Failure {
+fn execute(plan: &ProcessPlan, init: bool, report: &Report) -> Failure {
     let steps = || -> Outcome<(PathBuf, Vec<CString>, Vec<CString>)> {
         let Some(name) = plan.args.first() else {
             return Err(Failure { step: "exec".into(), errno: 22, message: "args must not be empty".into() });
@@ -192,6 +192,9 @@ fn execute(plan: &ProcessPlan, report: &Report) -> Failure {
         && let Err(failure) = install_filters(plan)
     {
         return failure;
+    }
+    if init && let Err(error) = crate::init::stay_behind(plan.tty) {
+        return failure("process", "starting the program below an init process")(error);
     }
     let error = match sys::c_path(&program) {
         Ok(path) => sys::execute(&path, &args, &env),

@@ -113,6 +113,19 @@ impl<T: Wire> Wire for Option<T> {
     }
 }
 
+/// A field at the very end of a message that earlier versions do not know: they do not read it, and where they send none it is the default.
+#[derive(Debug, Clone, Copy, Default, PartialEq)]
+pub(crate) struct Added<T>(pub(crate) T);
+
+impl<T: Wire + Default> Wire for Added<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.0.put(out);
+    }
+    fn get(from: &mut Reader<'_>) -> Option<Self> {
+        if from.0.is_empty() { Some(Added(T::default())) } else { T::get(from).map(Added) }
+    }
+}
+
 impl<A: Wire, B: Wire> Wire for (A, B) {
     fn put(&self, out: &mut Vec<u8>) {
         self.0.put(out);
@@ -247,6 +260,8 @@ wire_structs! {
         log_max_files: u32,
         /// Joins the PID namespace of this container.
         processes_of: Option<String>,
+        /// The program is the child of a first process that reaps and passes signals on.
+        init: Added<bool>,
     }
 
     /// A further process in a container.
@@ -340,8 +355,9 @@ wire_enums! {
         3 Kill { container_id: String, signal: i32, all: bool },
         /// To the exec of this connection. Not answered.
         4 ExecKill { signal: i32 },
-        /// Descriptors as in `streams` (input, output, error). Answered by `Done` or `Failed`.
-        5 Attach { container_id: String, streams: (bool, bool, bool) },
+        /// Descriptors as in `streams` (input, output, error). `from_start`: what the log has of this run comes first. Answered by `Done`
+        /// or `Failed`.
+        5 Attach { container_id: String, streams: (bool, bool, bool), from_start: Added<bool> },
         6 Resize { container_id: String, columns: u16, rows: u16 },
         7 ReopenLog { container_id: String },
         /// Forgets an ended container.
@@ -363,5 +379,21 @@ wire_enums! {
         3 Started { pid: u32, started_at_ns: u64, warnings: Vec<String> },
         4 Exited { exit: Exit },
         5 ContainerExited { container_id: String, exit: Exit },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_added_field_ends_a_message_and_may_be_missing() {
+        let attach = |added| Request::Attach { container_id: "c".into(), streams: (true, false, true), from_start: Added(added) };
+        let first_version = [5, 1, 0, 0, 0, b'c', 1, 0, 1];
+        assert_eq!(encode(&attach(true)), [&first_version[..], &[1]].concat());
+        assert_eq!(decode(&first_version), Some(attach(false)));
+        let start = |added| Request::Start { plan: ContainerPlan { init: Added(added), ..ContainerPlan::default() } };
+        let bytes = encode(&start(true));
+        assert_eq!((decode(&bytes), decode(&bytes[..bytes.len() - 1])), (Some(start(true)), Some(start(false))));
     }
 }

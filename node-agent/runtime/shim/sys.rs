@@ -45,6 +45,10 @@ unsafe extern "C" {
     fn fcntl(fd: c_int, command: c_int, ...) -> c_int;
     fn ioctl(fd: c_int, request: c_ulong, ...) -> c_int;
     fn setsid() -> c_int;
+    fn fork() -> c_int;
+    fn setpgid(pid: c_int, group: c_int) -> c_int;
+    fn tcsetpgrp(fd: c_int, group: c_int) -> c_int;
+    fn sigwaitinfo(set: *const [u64; 16], info: *mut c_void) -> c_int;
     fn umask(mask: c_uint) -> c_uint;
     fn mknodat(dir: c_int, path: *const c_char, mode: c_uint, device: u64) -> c_int;
     fn mkdirat(dir: c_int, path: *const c_char, mode: c_uint) -> c_int;
@@ -466,6 +470,42 @@ pub(crate) fn reset_signals() {
     unsafe { sigprocmask(2, &raw const set, null_mut()) };
 }
 
+const ALL_SIGNALS: [u64; 16] = [u64::MAX; 16];
+
+/// From now on signals wait for `next_signal`.
+pub(crate) fn block_signals() {
+    // SAFETY: `sigset_t` is 128 bytes; the old one is not wanted.
+    unsafe { sigprocmask(2, &ALL_SIGNALS, null_mut()) };
+}
+
+/// Waits for a blocked signal and gives its number.
+pub(crate) fn next_signal() -> Result<i32> {
+    // SAFETY: `sigset_t` is 128 bytes; no details are wanted.
+    check(unsafe { sigwaitinfo(&ALL_SIGNALS, null_mut()) })
+}
+
+/// Zero in the child. Unlike `clone3` it passes the default filter.
+pub(crate) fn fork_process() -> Result<i32> {
+    // SAFETY: this process has one thread, so no lock can be held by another.
+    check(unsafe { fork() })
+}
+
+/// Begins a process group; with `terminal`, the one in the foreground of standard input. SIGTTOU must be blocked.
+pub(crate) fn lead_group(terminal: bool) {
+    // SAFETY: plain numbers.
+    unsafe { setpgid(0, 0) };
+    if terminal {
+        // SAFETY: plain numbers.
+        unsafe { tcsetpgrp(0, std::process::id().cast_signed()) };
+    }
+}
+
+/// Closes every descriptor, for a process that never returns to their owners.
+pub(crate) fn close_all() {
+    // SAFETY: the only caller, `init::stay_behind`, uses no descriptor afterwards and ends by `_exit`, which drops nothing.
+    unsafe { syscall(NR_CLOSE_RANGE, 0 as c_uint, c_uint::MAX, 0 as c_uint) };
+}
+
 /// Ends on SIGTERM-like requests only by SIGKILL; reaps whatever becomes its child. For the pause process.
 pub(crate) fn reap_forever() -> ! {
     extern "C" fn nothing(_: c_int) {}
@@ -615,6 +655,12 @@ pub(crate) fn write_some(fd: BorrowedFd<'_>, buffer: &[u8]) -> Result<usize> {
     // SAFETY: pointer and length of one slice.
     let put = unsafe { write(fd.as_raw_fd(), buffer.as_ptr().cast(), buffer.len()) };
     if put < 0 { Err(Error::last_os_error()) } else { Ok(put as usize) }
+}
+
+/// Lets a pipe hold so many bytes.
+pub(crate) fn set_pipe_size(fd: BorrowedFd<'_>, bytes: usize) -> Result<()> {
+    // SAFETY: F_SETPIPE_SZ takes a number.
+    check(unsafe { fcntl(fd.as_raw_fd(), 1031, c_int::try_from(bytes).unwrap_or(c_int::MAX)) }).map(drop)
 }
 
 pub(crate) fn set_nonblocking(fd: BorrowedFd<'_>) -> Result<()> {

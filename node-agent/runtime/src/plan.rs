@@ -8,7 +8,7 @@ use crate::arguments;
 use crate::capabilities;
 use crate::error::{Error, Result};
 use crate::probe::CgroupMode;
-use crate::protocol::{CgroupJoin, ContainerPlan, ExecPlan, ProcessPlan, Root, Step, attr, bind};
+use crate::protocol::{Added, CgroupJoin, ContainerPlan, ExecPlan, ProcessPlan, Root, Step, attr, bind};
 use crate::seccomp;
 use crate::spec::{ContainerSpec, ExecSpec, Mount, MountFlags, MountKind, Propagation, ReadOnly, RootfsSource, SandboxSpec, Seccomp};
 
@@ -94,6 +94,7 @@ pub(crate) fn container(spec: &ContainerSpec, facts: &Facts<'_>, places: Places)
         log_max_size_bytes: spec.log_rotation.max_size_bytes,
         log_max_files: spec.log_rotation.max_files,
         processes_of: spec.processes_of.clone(),
+        init: Added(spec.init),
     })
 }
 

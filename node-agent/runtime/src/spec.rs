@@ -128,6 +128,8 @@ pub struct ContainerSpec {
     pub stop_signal: Option<i32>,
     /// Id of a running container of the same sandbox whose processes this one shares; unset gives it what the sandbox says.
     pub processes_of: Option<String>,
+    /// The program is the child of a small first process that reaps orphans and passes signals on.
+    pub init: bool,
     /// Opaque; kept on disk and given back.
     pub labels: BTreeMap<String, String>,
     /// Opaque; kept on disk and given back.

@@ -354,6 +354,106 @@ fn attach_talks_to_the_first_process() {
 }
 
 #[test]
+fn a_late_and_slow_client_gets_every_byte_once() {
+    let world = World::with_pod();
+    let mut spec = world.spec(&["sh", "-c", "echo complaint >&2; printf 'one\\nprompt> '; read line; seq 15000"]);
+    spec.stdin = true;
+    std::fs::create_dir_all(world.dir.path().join("logs")).unwrap();
+    std::fs::write(world.dir.path().join("logs").join(&spec.log_path), "time stdout F an earlier run\n").unwrap();
+    let id = world.start(spec);
+    wait_for(|| world.log(&id).contains("one\n"));
+    let mut handle = world.runtime.attach_from_start(&id, true, true, true).unwrap();
+    std::fs::File::from(handle.stdin.take().unwrap()).write_all(b"go\n").unwrap();
+    // more than a pipe holds waits for the client, and the pod is gone before it reads
+    assert_eq!(world.runtime.wait_container(&id, Some(LONG)).unwrap().unwrap().code, 0);
+    world.runtime.stop_sandbox("pod").unwrap();
+    let numbers: String = (1..=15_000).map(|number| format!("{number}\n")).collect();
+    assert!(read(handle.stdout.take().unwrap()) == format!("one\nprompt> {numbers}"));
+    assert_eq!(read(handle.stderr.take().unwrap()), "complaint\n");
+}
+
+#[test]
+fn an_init_process_passes_signals_on_and_reaps() {
+    let world = World::with_pod();
+    let with_init = |spec| ContainerSpec { init: true, seccomp: Seccomp::RuntimeDefault, ..spec };
+    let (text, exit) = world.run(with_init(world.sh("echo $PPID; cat /proc/1/comm; exit 7")));
+    assert_eq!((text.as_str(), exit.code), ("1\ninit\n", 7));
+    let id = world.start(with_init(world.spec(&["sleep", "1000"])));
+    let orphan = world.exec(&id, &["sh", "-c", "sleep 1000 >/dev/null 2>&1 & echo $!"]).0;
+    world.exec(&id, &["kill", orphan.trim()]);
+    wait_for(|| world.exec(&id, &["ls", &format!("/proc/{}", orphan.trim())]).1 != 0);
+    // as a first process, sleep would never hear it
+    world.runtime.kill_container(&id, 15).unwrap();
+    assert_eq!(world.runtime.wait_container(&id, Some(LONG)).unwrap().unwrap().code, 143);
+    let script = world.rootfs.join("bin/no-interpreter");
+    std::fs::write(&script, "#!/nowhere\n").unwrap();
+    std::fs::set_permissions(&script, std::fs::Permissions::from_mode(0o755)).unwrap();
+    let broken = world.runtime.create_container("pod", with_init(world.spec(&["no-interpreter"]))).unwrap();
+    assert_eq!(world.runtime.start_container(&broken.id).unwrap_err().start_error().unwrap().exit_code(), 127);
+}
+
+#[test]
+fn a_group_of_pods_has_a_weight() {
+    let world = World::new();
+    world.runtime.set_group_resources("pods", &Resources { cpu_shares: Some(2), ..Resources::default() }).unwrap();
+    world.runtime.create_sandbox(world.pod()).unwrap();
+    let files = world.cgroups().into_iter().flat_map(|dir| [("2\n", dir.join("pods/cpu.shares")), ("1\n", dir.join("pods/cpu.weight"))]);
+    let found: Vec<_> = files.filter_map(|(least, file)| Some((least, std::fs::read_to_string(file).ok()?))).collect();
+    assert!(!found.is_empty() && found.iter().all(|(least, value)| least == value), "{found:?}");
+    assert!(world.runtime.set_group_resources("../other", &Resources::default()).is_err());
+}
+
+/// A program for i386 that makes one system call without arguments, and exits with the error's number, or with 0.
+#[cfg(target_arch = "x86_64")]
+fn program_of_32_bits(call: u32) -> Vec<u8> {
+    const BASE: u32 = 0x0804_8000;
+    const HEADERS: u32 = 52 + 32;
+    let code = [
+        &[0xb8][..], // mov eax, call
+        &call.to_le_bytes(),
+        &[0xcd, 0x80],       // int 0x80
+        &[0x31, 0xdb],       // xor ebx, ebx
+        &[0xf7, 0xd8],       // neg eax
+        &[0x0f, 0x49, 0xd8], // cmovns ebx, eax
+        &[0xb8, 1, 0, 0, 0], // mov eax, exit
+        &[0xcd, 0x80],       // int 0x80
+    ]
+    .concat();
+    let size = HEADERS + u32::try_from(code.len()).unwrap();
+    // Spec: elf(5). Pairs of 16-bit fields are written as one word: an executable for i386 with one segment that holds the whole file.
+    let header = [0x464c_457f, 0x0001_0101, 0, 0, 3 << 16 | 2, 1, BASE + HEADERS, 52, 0, 0, 32 << 16 | 52, 1, 0];
+    let segment = [1, 0, BASE, BASE, size, size, 5, 0x1000];
+    header.into_iter().chain(segment).flat_map(u32::to_le_bytes).chain(code).collect()
+}
+
+#[test]
+#[cfg(target_arch = "x86_64")]
+fn programs_of_32_bits_run_and_are_filtered() {
+    const GETPID: u32 = 20;
+    const UNSHARE: u32 = 310;
+    /// Linux 6.17 has it, and the profile does not know it.
+    const FILE_GETATTR: u32 = 468;
+    let world = World::with_pod();
+    for (call, seccomp, errno) in [
+        (GETPID, Seccomp::RuntimeDefault, 0),
+        (UNSHARE, Seccomp::Unconfined, 0),
+        (UNSHARE, Seccomp::RuntimeDefault, 1),
+        (FILE_GETATTR, Seccomp::RuntimeDefault, 38),
+    ] {
+        let file = world.rootfs.join("bin/old");
+        std::fs::write(&file, program_of_32_bits(call)).unwrap();
+        std::fs::set_permissions(&file, std::fs::Permissions::from_mode(0o755)).unwrap();
+        let exit = world.run(ContainerSpec { seccomp, ..world.spec(&["old"]) }).1;
+        assert_eq!((exit.code, exit.signal), (errno, None), "call {call}");
+    }
+}
+
+#[test]
+fn dev_takes_files() {
+    assert_eq!(World::with_pod().output("head -c 9000000 /dev/zero >/dev/file; wc -c </dev/file"), "9000000\n");
+}
+
+#[test]
 fn a_container_with_a_terminal() {
     let world = World::with_pod();
     let mut spec = world.sh("tty; read line; echo $line; stty size; ls -l /dev/console | head -c 1");
@@ -717,6 +817,11 @@ fn links_that_point_at_nothing_are_filled_inside() {
     let mut spec = world.sh("ls /run/secrets/token && echo $?");
     spec.mounts = vec![Mount::tmpfs("/home/run/secrets/token", None)];
     assert_eq!(world.run(spec).0, "0\n");
+    let outside = world.dir.path().join("zones/utc");
+    std::os::unix::fs::symlink(&outside, world.rootfs.join("etc/localtime")).unwrap();
+    let mut spec = world.sh("cat /etc/localtime");
+    spec.mounts = vec![Mount::bind_read_only(world.rootfs.join("etc/plain"), "/etc/localtime")];
+    assert_eq!((world.run(spec).0.as_str(), outside.exists()), ("not executable", false));
 }
 
 /// The kernel gives up on a `..` of a link while anything on the machine is renamed (`openat2`, EAGAIN).

@@ -90,6 +90,16 @@ impl Runtime {
         self.inner.cgroups.apply(&Inner::sandbox_cgroup(&sandbox.spec), resources)
     }
 
+    /// Sets limits of a cgroup that holds sandboxes, by its path below `RuntimeConfig::cgroup_parent`; it is made if need be.
+    ///
+    /// # Errors
+    /// A path that leads out; a value the kernel refuses.
+    pub fn set_group_resources(&self, cgroup: &str, resources: &Resources) -> Result<()> {
+        check_cgroup(cgroup)?;
+        self.inner.cgroups.create(cgroup, resources)?;
+        self.inner.cgroups.apply(cgroup, resources)
+    }
+
     /// Resource use of a whole sandbox.
     ///
     /// # Errors
@@ -108,9 +118,7 @@ impl Runtime {
 impl Inner {
     fn create_sandbox(self: &Arc<Self>, spec: SandboxSpec) -> Result<SandboxStatus> {
         check_id("sandbox id", &spec.id)?;
-        if spec.cgroup.split('/').any(|part| part == "..") {
-            return Err(Error::InvalidSpec { field: "cgroup", reason: format!("{:?} leads out", spec.cgroup) });
-        }
+        check_cgroup(&spec.cgroup)?;
         let now = self.config.sys.now();
         let sandbox = Arc::new(Sandbox {
             dir: self.config.root_dir.join(&spec.id),
@@ -454,6 +462,13 @@ impl Inner {
             self.containers.lock().insert(container.spec.id.clone(), Arc::new(container));
         }
         Ok(())
+    }
+}
+
+fn check_cgroup(path: &str) -> Result<()> {
+    match path.split('/').any(|part| part == "..") {
+        true => Err(Error::InvalidSpec { field: "cgroup", reason: format!("{path:?} leads out") }),
+        false => Ok(()),
     }
 }
 

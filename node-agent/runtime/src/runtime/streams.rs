@@ -12,7 +12,7 @@ use crate::error::{Error, Result};
 use crate::handle::{AttachHandle, ExecControl, ExecHandle, ExecOutput};
 use crate::lifecycle::ContainerState;
 use crate::plan;
-use crate::protocol::{Reply, Request};
+use crate::protocol::{Added, Reply, Request};
 use crate::shim::{Connection, start_error};
 use crate::spec::{ExecSpec, TerminalSize};
 
@@ -128,12 +128,24 @@ impl Runtime {
     /// # Errors
     /// Unknown id; a container that does not run.
     pub fn attach(&self, container_id: &str, stdin: bool, stdout: bool, stderr: bool) -> Result<AttachHandle> {
+        self.attach_streams(container_id, (stdin, stdout, stderr), false)
+    }
+
+    /// As [`Runtime::attach`], but output begins with what the container has written so far, as far as its present log file has it.
+    ///
+    /// # Errors
+    /// Unknown id; a container that does not run.
+    pub fn attach_from_start(&self, container_id: &str, stdin: bool, stdout: bool, stderr: bool) -> Result<AttachHandle> {
+        self.attach_streams(container_id, (stdin, stdout, stderr), true)
+    }
+
+    fn attach_streams(&self, container_id: &str, (stdin, stdout, stderr): (bool, bool, bool), from_start: bool) -> Result<AttachHandle> {
         let inner = &self.inner;
         let (container, sandbox) = inner.running(container_id, "attach to it")?;
         let streams = (stdin && container.spec.stdin, stdout, stderr && !container.spec.tty);
         let pipes = inner.pipes(&sandbox, streams)?;
         let fds: Vec<BorrowedFd<'_>> = pipes.theirs.iter().map(AsFd::as_fd).collect();
-        let request = Request::Attach { container_id: container_id.to_owned(), streams };
+        let request = Request::Attach { container_id: container_id.to_owned(), streams, from_start: Added(from_start) };
         inner.done(&sandbox, "attaching", &request, &fds)?;
         let [stdin, stdout, stderr] = pipes.ours;
         Ok(AttachHandle { stdin, stdout, stderr })
