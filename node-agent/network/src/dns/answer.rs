@@ -102,6 +102,15 @@ pub(crate) fn encode(query: &Message, reply: &Message, limited: bool) -> Option<
     if !limited || bytes.len() <= limit {
         return Some(bytes);
     }
+    // Spec: RFC 2181, 9. What is only added for convenience is left out without sending the client to TCP.
+    let mut essential = reply.clone();
+    essential.additionals.clear();
+    if !essential.answers.is_empty() {
+        essential.authorities.clear();
+    }
+    if let Some(bytes) = essential.to_vec().ok().filter(|bytes| bytes.len() <= limit) {
+        return Some(bytes);
+    }
     let with = |answers: usize| {
         let mut part = reply.truncate();
         part.answers.extend(reply.answers.iter().take(answers).cloned());
@@ -197,5 +206,27 @@ mod tests {
         assert!(cut.metadata.truncation && cut.answers == reply.answers[..cut.answers.len()]);
         assert!((512 - 16..=512).contains(&bytes.len()), "{} bytes: not one more record fits", bytes.len());
         assert_eq!(Message::from_vec(&encode(&query, &reply, false).unwrap()).unwrap().answers.len(), 101);
+    }
+
+    #[test]
+    fn an_answer_whose_additions_do_not_fit_is_whole_without_them() {
+        let (query, mut reply) = (Message::query(), ask("web.shop.svc.cluster.local.", RecordType::A));
+        reply.additionals = vec![reply.answers[0].clone(); 100];
+        let sent = Message::from_vec(&encode(&query, &reply, true).unwrap()).unwrap();
+        assert_eq!((sent.metadata.truncation, sent.answers.len(), sent.additionals.len()), (false, 1, 0));
+    }
+
+    #[test]
+    fn edns_and_tcp_carry_as_many_addresses_as_they_can() {
+        let (mut query, mut reply) = (Message::query(), ask("web.shop.svc.cluster.local.", RecordType::A));
+        reply.answers = vec![reply.answers[0].clone(); 5000];
+        let mut edns = Edns::new();
+        edns.set_max_payload(4096);
+        query.set_edns(edns);
+        for (limited, limit) in [(true, usize::from(PAYLOAD_MAX)), (false, 65_535)] {
+            let bytes = encode(&query, &reply, limited).unwrap();
+            assert!((limit - 64..=limit).contains(&bytes.len()), "{} bytes", bytes.len());
+            assert!(Message::from_vec(&bytes).unwrap().metadata.truncation);
+        }
     }
 }
