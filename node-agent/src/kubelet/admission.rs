@@ -63,7 +63,7 @@ fn shortage(spec: &PodSpec, room: &Room<'_>) -> Option<Refusal> {
     let capacity = |name: &str| get_millis(Some(room.allocatable), name).unwrap_or(0);
     let used = i64::try_from(room.pods.len()).unwrap_or(i64::MAX);
     short("pods", 1, used, capacity("pods") / 1000).or_else(|| {
-        ["cpu", "memory", "ephemeral-storage"].into_iter().find_map(|name| {
+        ["cpu", "memory", "ephemeral-storage", "hugepages-2Mi", "hugepages-1Gi"].into_iter().find_map(|name| {
             let unit = if name == "cpu" { 1 } else { 1000 };
             let requested = resources::request_millis(spec, name) / unit;
             let used = room.pods.iter().filter_map(|pod| pod.spec.as_ref()).map(|spec| resources::request_millis(spec, name) / unit).sum();
@@ -249,5 +249,11 @@ mod tests {
         let sets = |name: &str| pod(json!({"containers": [], "securityContext": {"sysctls": [{"name": name, "value": "1"}]}}));
         check(&sets("kernel.shm_rmid_forced"), &[], None);
         check(&sets("kernel.msgmax"), &[], Some(("SysctlForbidden", "forbidden sysctl: \"kernel.msgmax\" not allowlisted")));
+    }
+
+    #[test]
+    fn huge_pages_are_not_promised() {
+        let message = "Node didn't have enough resource: hugepages-2Mi, requested: 4194304, used: 0, capacity: 0";
+        check(&asks(json!({"hugepages-2Mi": "4Mi"})), &[], Some(("OutOfhugepages-2Mi", message)));
     }
 }

@@ -5,9 +5,10 @@ use std::fs;
 use std::io::{self, Read};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
 use trierarch_network::apply::HostPort;
@@ -22,7 +23,7 @@ use super::env::{EnvFileError, EnvInput, Variables, environment};
 use super::handler;
 use super::hosts::{hosts_file, pod_name};
 use super::observed::{Attempt, Finished, SandboxRecord, Waiting};
-use super::pod_actions::find_container;
+use super::pod_actions::{self, find_container};
 use super::probe::Outcome as Probed;
 use super::volumes::payload::PayloadInput;
 use super::{log_links, resources, runs, volumes};
@@ -30,8 +31,11 @@ use crate::fence::{self, Fence};
 use crate::storage;
 use crate::{clock, threads};
 
-/// Most processes of a pod.
-const POD_PIDS_MAX: i64 = 16_384;
+/// Most processes of a pod, by the kernel's limits as the agent first found them.
+static POD_PIDS_MAX: LazyLock<i64> = LazyLock::new(|| {
+    let limit = |name: &str| fs::read_to_string(Path::new("/proc/sys/kernel").join(name)).ok()?.trim().parse().ok();
+    resources::pod_pids_max(limit("pid_max"), limit("threads-max"))
+});
 /// A termination message is cut here.
 const MESSAGE_BYTES_MAX: u64 = 4096;
 /// A file of a volume that holds environment variables.
@@ -158,7 +162,7 @@ pub async fn write_volumes(context: &Arc<Context>, pod: &Arc<Pod>, sources: &Arc
 pub async fn create_sandbox(context: &Arc<Context>, pod: &Arc<Pod>, attempt: u32) -> Result<SandboxRecord, EffectError> {
     let id = format!("{}.{attempt}", uid(pod));
     let log_dir = context.log_dir(pod);
-    let spec = container_spec::sandbox(pod, id.clone(), log_dir.clone(), &context.config.cluster_domain, POD_PIDS_MAX);
+    let spec = container_spec::sandbox(pod, id.clone(), log_dir.clone(), &context.config.cluster_domain, *POD_PIDS_MAX);
     let host_network = pod.spec.as_ref().is_some_and(|s| s.host_network == Some(true));
     let runtime = Arc::clone(&context.runtime);
     let sandbox_id = id.clone();
@@ -295,10 +299,11 @@ pub async fn start_container(
     };
     let values = sources.sources(context, pod);
     let pull_secrets = values.pull_secrets(pod);
-    // A pull may take long and a deletion must not wait for it; what comes after is quick and finishes.
+    // A pull and a hook may take long and a deletion must not wait for them; what is between them is quick and finishes.
+    let mut cancelled = cancelled.fuse();
     let image = tokio::select! {
         image = context.images.ensure(pod, &container, &pull_secrets) => image,
-        Ok(()) = cancelled => Err(waiting("ContainerCreating", "", RETRY)),
+        Ok(()) = &mut cancelled => Err(waiting("ContainerCreating", "", RETRY)),
     };
     let image = match image {
         Ok(image) => image,
@@ -352,13 +357,17 @@ pub async fn start_container(
         }
         Err(error) => return Started::No(waiting("RunContainerError", error.to_string(), RETRY)),
     }
-    if let Some(hook) = container.lifecycle.as_ref().and_then(|l| l.post_start.as_ref())
-        && let Err(error) = run_hook(context, pod, &container, &made.id, hook, sandbox, None).await
-    {
+    let hooked = match container.lifecycle.as_ref().and_then(|l| l.post_start.as_ref()) {
+        None => Ok(()),
+        Some(hook) => tokio::select! {
+            hooked = run_hook(context, pod, &container, &made.id, hook, sandbox, None) => hooked,
+            Ok(()) = &mut cancelled => Ok(()),
+        },
+    };
+    if let Err(error) = hooked {
         context.events.pod(pod, Some(name), true, "FailedPostStartHook", "PostStartHook failed");
         tracing::info!(container = name, %error, "Ended a container whose postStart hook failed");
-        let grace = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30);
-        kill(context, pod, name, &made.id, grace, "FailedPostStartHook", sandbox).await;
+        kill(context, pod, name, &made.id, pod_actions::own_grace_seconds(pod), "FailedPostStartHook", sandbox).await;
     }
     Started::Yes(Box::new(made))
 }
@@ -417,7 +426,7 @@ fn make(context: &Context, pod: &Pod, container: &Container, making: &Making<'_>
     }
     make_room(context, pod, &container.name);
     if attempt > 0
-        && let Err(error) = context.runtime.update_sandbox_resources(&sandbox.id, &resources::of_pod(pod, POD_PIDS_MAX))
+        && let Err(error) = context.runtime.update_sandbox_resources(&sandbox.id, &resources::of_pod(pod, *POD_PIDS_MAX))
     {
         // The pod may have been resized since its sandbox was made.
         tracing::debug!(container = container.name, %error, "Could not bring a pod's limits up to date");
@@ -587,7 +596,7 @@ pub async fn run_hook(
         Probed::Success
     };
     match outcome {
-        Probed::Success => Ok(()),
+        Probed::Success | Probed::Warning(_) => Ok(()),
         Probed::Failure(output) => Err(HookError::Failed { output }),
         Probed::Error(reason) => Err(HookError::NotRun { reason }),
     }
@@ -607,8 +616,7 @@ pub async fn kill(context: &Arc<Context>, pod: &Arc<Pod>, name: &str, id: &str, 
             context.events.pod(pod, Some(name), true, "FailedPreStopHook", "PreStopHook failed");
         }
     }
-    // After a hook there are always 2 s for the signal itself; a grace of 0 kills at once.
-    let left = if grace.is_zero() { Duration::ZERO } else { grace.saturating_sub(began.elapsed()).max(Duration::from_secs(2).min(grace)) };
+    let left = pod_actions::time_after_signal(grace, began.elapsed());
     let runtime = Arc::clone(&context.runtime);
     let target = id.to_owned();
     let done = threads::run(move || runtime.stop_container(&target, None, left).map_err(EffectError::StopContainer)).await;
@@ -675,7 +683,7 @@ pub async fn resize(
 ) -> Result<Option<serde_json::Value>, EffectError> {
     let Some(container) = pod.spec.as_ref().and_then(|s| find_container(s, name)) else { return Ok(None) };
     let own = resources::of_container(container.resources.as_ref());
-    let all = resources::of_pod(pod, POD_PIDS_MAX);
+    let all = resources::of_pod(pod, *POD_PIDS_MAX);
     let (runtime, id, sandbox) = (Arc::clone(&context.runtime), id.to_owned(), sandbox.to_owned());
     blocking(move || {
         // Raise the pod before the container and lower it after; doing both twice covers either direction.

@@ -1,10 +1,17 @@
 //! Which pod has to go when the node runs short of memory or disk, or a pod exceeds what it may keep on disk.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::api::core::v1::Pod;
 
 use super::observed::PodFailure;
 use super::qos::{self, QosClass};
-use super::quantity::get_units;
+use super::quantity::{get_units, units};
+use super::resources;
+use super::restart::is_sidecar;
+
+/// The grace period of an evicted pod, as with the kubelet's hard thresholds.
+const GRACE_SECONDS: i64 = 1;
 
 /// What is known of one pod.
 #[derive(Clone, Debug)]
@@ -14,6 +21,8 @@ pub struct PodUse<'a> {
     pub memory_bytes: i64,
     /// Its writable layers, logs and emptyDirs on disk.
     pub disk_bytes: i64,
+    /// Writable layer and logs of each container, by name.
+    pub container_disk_bytes: BTreeMap<String, i64>,
     /// emptyDirs beyond their `sizeLimit`: name and limit as written.
     pub over_limit: Vec<(String, String)>,
 }
@@ -30,16 +39,17 @@ pub fn to_evict(pods: &[PodUse<'_>], shortage: Option<Shortage>) -> Vec<(String,
     let mut out: Vec<(String, PodFailure)> = Vec::new();
     let uid = |pod: &Pod| pod.metadata.uid.clone().unwrap_or_default();
     for used in pods {
-        let limit = limit(used.pod, "ephemeral-storage");
+        let limit = used.pod.spec.as_ref().and_then(resources::disk_limit);
         let message = if let Some((name, size)) = used.over_limit.first() {
             Some(format!("Usage of EmptyDir volume {name:?} exceeds the limit {size:?}. "))
-        } else if limit.is_some_and(|l| used.disk_bytes > l) {
-            Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {}. ", limit.unwrap_or_default()))
+        } else if let Some(limit) = limit.filter(|limit| used.disk_bytes > *limit) {
+            Some(format!("Pod ephemeral local storage usage exceeds the total limit of containers {}. ", binary_quantity(limit)))
         } else {
-            None
+            container_over_limit(used)
+                .map(|(name, limit)| format!("Container {name} exceeded its local ephemeral storage limit {limit:?}. "))
         };
         if let Some(message) = message {
-            out.push((uid(used.pod), failure(message, 0)));
+            out.push((uid(used.pod), failure(message)));
         }
     }
     if let (Some(shortage), true) = (shortage, out.is_empty())
@@ -49,13 +59,13 @@ pub fn to_evict(pods: &[PodUse<'_>], shortage: Option<Shortage>) -> Vec<(String,
             Shortage::Memory => "memory",
             Shortage::Disk => "ephemeral-storage",
         };
-        out.push((uid(victim.pod), failure(format!("The node was low on resource: {resource}. "), 0)));
+        out.push((uid(victim.pod), failure(format!("The node was low on resource: {resource}. "))));
     }
     out
 }
 
-fn failure(message: String, grace_seconds: i64) -> PodFailure {
-    PodFailure { reason: "Evicted".to_owned(), message, grace_seconds: Some(grace_seconds), disruption: true, rejected: false }
+fn failure(message: String) -> PodFailure {
+    PodFailure { reason: "Evicted".to_owned(), message, grace_seconds: Some(GRACE_SECONDS), disruption: true, rejected: false }
 }
 
 fn critical(pod: &Pod) -> bool {
@@ -79,10 +89,20 @@ fn request(pod: &Pod, name: &str) -> i64 {
     containers.filter_map(|c| get_units(c.resources.as_ref()?.requests.as_ref(), name)).sum()
 }
 
-/// The sum of the containers' limits, if all have one.
-fn limit(pod: &Pod, name: &str) -> Option<i64> {
-    let spec = pod.spec.as_ref()?;
-    spec.containers.iter().map(|c| get_units(c.resources.as_ref()?.limits.as_ref(), name)).sum()
+/// The first container that keeps more on disk than it may: its name, and its limit as written.
+fn container_over_limit<'a>(used: &PodUse<'a>) -> Option<(&'a str, &'a str)> {
+    let spec = used.pod.spec.as_ref()?;
+    spec.containers.iter().chain(spec.init_containers.iter().flatten().filter(|c| is_sidecar(c))).find_map(|container| {
+        let limit = container.resources.as_ref()?.limits.as_ref()?.get("ephemeral-storage")?;
+        let bytes = *used.container_disk_bytes.get(&container.name)?;
+        (units(limit) > 0 && bytes > units(limit)).then_some((container.name.as_str(), limit.0.as_str()))
+    })
+}
+
+/// Bytes in the largest binary unit that divides them.
+fn binary_quantity(bytes: i64) -> String {
+    let unit = [(40, "Ti"), (30, "Gi"), (20, "Mi"), (10, "Ki")].into_iter().find(|(bits, _)| bytes.trailing_zeros() >= *bits);
+    unit.map_or_else(|| bytes.to_string(), |(bits, name)| format!("{}{name}", bytes >> bits))
 }
 
 #[cfg(test)]
@@ -97,7 +117,7 @@ mod tests {
     }
 
     fn used(pod: &Pod, memory_bytes: i64) -> PodUse<'_> {
-        PodUse { pod, memory_bytes, disk_bytes: 0, over_limit: vec![] }
+        PodUse { pod, memory_bytes, disk_bytes: 0, container_disk_bytes: BTreeMap::new(), over_limit: vec![] }
     }
 
     #[test]
@@ -122,5 +142,22 @@ mod tests {
         let full = PodUse { over_limit: vec![("cache".into(), "1Mi".into())], ..used(&a, 0) };
         let found = to_evict(&[full], None);
         assert_eq!(found[0].1.message, "Usage of EmptyDir volume \"cache\" exceeds the limit \"1Mi\". ");
+    }
+
+    #[test]
+    fn each_container_is_held_to_its_own_disk_limit() {
+        let check = |limits: [Option<&str>; 2], mebibytes: [i64; 2], expected: Option<&str>| {
+            let container =
+                |name, limit: Option<&str>| json!({"name": name, "resources": {"limits": limit.map(|l| json!({"ephemeral-storage": l}))}});
+            let pod =
+                serde_json::from_value(json!({"spec": {"containers": [container("a", limits[0]), container("b", limits[1])]}})).unwrap();
+            let container_disk_bytes = [("a".to_owned(), mebibytes[0] << 20), ("b".to_owned(), mebibytes[1] << 20)].into();
+            let used = PodUse { disk_bytes: (mebibytes[0] + mebibytes[1]) << 20, container_disk_bytes, ..used(&pod, 0) };
+            assert_eq!(to_evict(&[used], None).first().map(|(_, failure)| failure.message.as_str()), expected);
+        };
+        check([Some("10Mi"), Some("1Gi")], [11, 0], Some("Container a exceeded its local ephemeral storage limit \"10Mi\". "));
+        check([Some("10Mi"), Some("1Gi")], [10, 500], None);
+        check([Some("10Mi"), None], [11, 0], Some("Pod ephemeral local storage usage exceeds the total limit of containers 10Mi. "));
+        check([None, None], [500, 500], None);
     }
 }

@@ -97,6 +97,17 @@ pub async fn http_get(
     timeout: Duration,
     agent: &str,
 ) -> Outcome {
+    get_by(&context.http, action, container, pod_ip, timeout, agent).await
+}
+
+async fn get_by(
+    client: &reqwest::Client,
+    action: &HTTPGetAction,
+    container: &Container,
+    pod_ip: &str,
+    timeout: Duration,
+    agent: &str,
+) -> Outcome {
     let port = match port(&action.port, container) {
         Ok(port) => port,
         Err(error) => return Outcome::Error(error.to_string()),
@@ -106,7 +117,7 @@ pub async fn http_get(
     let scheme = action.scheme.as_deref().unwrap_or("HTTP").to_lowercase();
     let path = action.path.as_deref().unwrap_or_default();
     let url = format!("{scheme}://{host}:{port}/{}", path.trim_start_matches('/'));
-    let mut request = context.http.get(&url).timeout(timeout);
+    let mut request = client.get(&url).timeout(timeout);
     for (name, usual) in [("User-Agent", agent), ("Accept", "*/*")] {
         if !action.http_headers.iter().flatten().any(|header| header.name.eq_ignore_ascii_case(name)) {
             request = request.header(name, usual);
@@ -116,14 +127,11 @@ pub async fn http_get(
         request = request.header(header.name.as_str(), header.value.as_str());
     }
     match request.send().await {
-        Ok(answer) => {
-            let status = answer.status().as_u16();
-            if (200..400).contains(&status) {
-                Outcome::Success
-            } else {
-                Outcome::Failure(format!("HTTP probe failed with statuscode: {status}"))
-            }
-        }
+        Ok(answer) => match answer.status().as_u16() {
+            200..300 => Outcome::Success,
+            300..400 => Outcome::Warning(format!("Probe terminated redirects, Response body: {}", beginning(answer).await)),
+            status => Outcome::Failure(format!("HTTP probe failed with statuscode: {status}")),
+        },
         Err(error) if error.is_timeout() => {
             Outcome::Failure(format!("Get {url:?}: context deadline exceeded (Client.Timeout exceeded while awaiting headers)"))
         }
@@ -137,6 +145,18 @@ pub async fn http_get(
             Outcome::Failure(format!("Get {url:?}: {text}"))
         }
     }
+}
+
+/// As much of a body as is shown.
+async fn beginning(mut answer: reqwest::Response) -> String {
+    let mut body = Vec::new();
+    while body.len() < SHOWN_BYTES
+        && let Ok(Some(chunk)) = answer.chunk().await
+    {
+        body.extend_from_slice(&chunk);
+    }
+    body.truncate(SHOWN_BYTES);
+    String::from_utf8_lossy(&body).into_owned()
 }
 
 /// Opens a connection.
@@ -210,4 +230,69 @@ async fn grpc_check(address: &str, service: &str) -> Result<u64, GrpcError> {
         Some([0x08, status, ..]) => u64::from(*status),
         _ => 0,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+
+    use super::*;
+
+    /// What comes of a probe, and the heads of the requests that the server saw, in lower case.
+    async fn probe(path: &str, headers: Value) -> (Outcome, Vec<String>) {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let action = json!({"port": listener.local_addr().unwrap().port(), "path": path, "httpHeaders": headers});
+        let mut heads = Vec::new();
+        let server = async {
+            loop {
+                let (mut stream, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+                while stream.read_line(&mut head).await.unwrap() > 2 {}
+                let status = match head.split(' ').nth(1).unwrap() {
+                    "/away" => "302 Found\r\nlocation: http://127.0.0.2:1/",
+                    "/near" => "302 Found\r\nlocation: /broken",
+                    "/round" => "302 Found\r\nlocation: /round",
+                    "/broken" => "500 Broken",
+                    _ => "200 OK",
+                };
+                heads.push(head.to_lowercase());
+                stream
+                    .write_all(format!("HTTP/1.1 {status}\r\nconnection: close\r\ncontent-length: 4\r\n\r\nbody").as_bytes())
+                    .await
+                    .unwrap();
+            }
+        };
+        let _installed = rustls::crypto::ring::default_provider().install_default();
+        let client = reqwest::Client::builder().tls_danger_accept_invalid_certs(true).no_proxy().redirect(redirects()).build().unwrap();
+        let (action, container) = (serde_json::from_value(action).unwrap(), Container::default());
+        let outcome = tokio::select! {
+            outcome = get_by(&client, &action, &container, "127.0.0.1", Duration::from_secs(60), "kube-probe") => outcome,
+            never = server => never,
+        };
+        (outcome, heads)
+    }
+
+    #[tokio::test]
+    async fn redirects_are_followed_on_the_same_host_only() {
+        assert_eq!(probe("/away", json!([])).await.0, Outcome::Warning("Probe terminated redirects, Response body: body".to_owned()));
+        assert_eq!(probe("/near", json!([])).await.0, Outcome::Failure("HTTP probe failed with statuscode: 500".to_owned()));
+        let (outcome, heads) = probe("/round", json!([])).await;
+        assert!(matches!(&outcome, Outcome::Failure(text) if text.ends_with("stopped after 10 redirects")), "{outcome:?}");
+        assert_eq!(heads.len(), 10);
+    }
+
+    #[tokio::test]
+    async fn headers_of_a_probe_replace_the_usual_ones() {
+        let sent = async |headers: Value| {
+            let (outcome, heads) = probe("/", headers).await;
+            assert_eq!(outcome, Outcome::Success);
+            let mut lines: Vec<String> = heads[0].trim().lines().skip(1).map(str::to_owned).collect();
+            lines.sort();
+            lines
+        };
+        let host = json!({"name": "Host", "value": "shop"});
+        assert_eq!(sent(json!([host])).await, ["accept: */*", "host: shop", "user-agent: kube-probe"]);
+        let own = json!([host, {"name": "user-agent", "value": "mine"}, {"name": "Accept", "value": "text/plain"}]);
+        assert_eq!(sent(own).await, ["accept: text/plain", "host: shop", "user-agent: mine"]);
+    }
 }

@@ -3,6 +3,8 @@
 //! It is asked after every change and answers with everything that may be done at once. Asked again while those things are in flight, it
 //! answers with nothing new; asked when all is as it should be, it answers with nothing.
 
+use std::time::Duration;
+
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, EphemeralContainer, Pod, PodSpec};
 
@@ -13,6 +15,9 @@ use super::restart::{init_restarts, is_complete, is_sidecar, restarts};
 
 /// Requests that were under way when the last node stopped to send new ones have this long before the signal, which may end them.
 const UNDER_WAY: SignedDuration = SignedDuration::from_millis(200);
+
+/// A container always has this long between its stop signal and SIGKILL (`Spec:` Kubernetes "Pod Lifecycle", termination of pods).
+const AFTER_SIGNAL_MIN: Duration = Duration::from_secs(2);
 
 /// What the decision looks at.
 #[derive(Clone, Copy)]
@@ -146,10 +151,19 @@ fn deadline(spec: &PodSpec, input: &Input<'_>, plan: &mut Plan) -> Option<PodFai
     })
 }
 
+/// The grace period that a pod asks for itself.
+pub(crate) fn own_grace_seconds(pod: &Pod) -> i64 {
+    pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds).unwrap_or(30).max(0)
+}
+
+/// How long a container may take after its stop signal, when its preStop hook has `spent` some of the grace period.
+pub(crate) fn time_after_signal(grace: Duration, spent: Duration) -> Duration {
+    grace.saturating_sub(spent).max(AFTER_SIGNAL_MIN)
+}
+
 /// How long the containers of a pod that ends may take.
 pub fn grace_seconds(input: &Input<'_>) -> i64 {
-    let spec = input.pod.spec.as_ref();
-    let own = spec.and_then(|s| s.termination_grace_period_seconds).unwrap_or(30);
+    let own = own_grace_seconds(input.pod);
     let asked = input.pod.metadata.deletion_grace_period_seconds;
     let failure = input.record.failure.as_ref().and_then(|f| f.grace_seconds);
     let grace = if input.vanished { asked.unwrap_or(own) } else { asked.or(failure).unwrap_or(own) };

@@ -27,6 +27,8 @@ impl ProbeKind {
 pub enum Outcome {
     /// As wished.
     Success,
+    /// Counts as a success, with something to tell.
+    Warning(String),
     /// Not as wished, with what was seen.
     Failure(String),
     /// The probe itself could not be made: an event, but no result.

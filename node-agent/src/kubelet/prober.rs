@@ -87,6 +87,9 @@ async fn follow(target: Target, kind: ProbeKind, probe: Probe) {
         let name = &target.container.name;
         match &outcome {
             Outcome::Success => {}
+            Outcome::Warning(text) => {
+                target.context.events.pod(&target.pod, Some(name), true, "ProbeWarning", format!("{} probe warning: {text}", kind.name()));
+            }
             Outcome::Failure(text) => {
                 target.context.events.pod(&target.pod, Some(name), true, "Unhealthy", format!("{} probe failed: {text}", kind.name()));
             }
@@ -102,7 +105,7 @@ async fn follow(target: Target, kind: ProbeKind, probe: Probe) {
                 continue;
             }
         }
-        let Some(success) = series.observe(outcome == Outcome::Success) else { continue };
+        let Some(success) = series.observe(matches!(outcome, Outcome::Success | Outcome::Warning(_))) else { continue };
         if believed == Some(success) {
             continue;
         }

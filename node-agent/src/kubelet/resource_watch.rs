@@ -1,5 +1,6 @@
-//! Looks at what pods use of the node, and asks the kubelet to end those that [`super::eviction`] names.
+//! Looks at what pods use of the node, and asks the kubelet to end those that [`super::eviction`] names. Keeps the classes' weights, too.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,6 +8,7 @@ use std::time::Duration;
 use actix::Recipient;
 use k8s_openapi::api::core::v1::Pod;
 use trierarch_client::Reflector;
+use trierarch_runtime::spec::Resources;
 use trierarch_runtime::{ContainerStatus, trees};
 
 use super::context::Context;
@@ -14,8 +16,7 @@ use super::eviction::{PodUse, Shortage, to_evict};
 use super::messages::EvictPod;
 use super::observed::PodFailure;
 use super::prober::Task;
-use super::quantity;
-use super::runs;
+use super::{quantity, resources, runs};
 use crate::clock;
 use crate::node_status::{Health, health, read_machine};
 
@@ -24,9 +25,13 @@ const PERIOD: Duration = Duration::from_secs(10);
 /// As often the image store gives back what nothing leads to: layers of failed pulls, uploads that never ended.
 const COLLECT_PERIOD: Duration = Duration::from_secs(600);
 
+/// The classes are weighed no more often, however many pods change.
+const WEIGH_PERIOD: Duration = Duration::from_secs(1);
+
 /// Watches for ever.
 pub async fn watch(context: Arc<Context>, pods: Reflector<Pod>, kubelet: Recipient<EvictPod>) {
     let _collector = Task::spawn(collect_images(Arc::clone(&context)));
+    let _weigher = Task::spawn(weigh_classes(Arc::clone(&context), pods.clone()));
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
@@ -39,6 +44,31 @@ pub async fn watch(context: Arc<Context>, pods: Reflector<Pod>, kubelet: Recipie
             if kubelet.send(EvictPod { uid, failure }).await.is_err() {
                 return;
             }
+        }
+    }
+}
+
+async fn weigh_classes(context: Arc<Context>, pods: Reflector<Pod>) {
+    let (mut changes, mut in_force) = (pods.changes(), None);
+    let mut ticks = tokio::time::interval(WEIGH_PERIOD);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        changes.mark_unchanged();
+        let wanted = resources::class_shares(pods.objects().values().map(|pod| &**pod).filter(|pod| !is_over(pod)));
+        if in_force != Some(wanted) {
+            let runtime = Arc::clone(&context.runtime);
+            let set = move |(cgroup, shares)| {
+                runtime.set_group_resources(cgroup, &Resources { cpu_shares: Some(shares), ..Resources::default() })
+            };
+            match tokio::task::spawn_blocking(move || wanted.into_iter().try_for_each(set)).await {
+                Ok(Ok(())) => in_force = Some(wanted),
+                Ok(Err(error)) => tracing::warn!(%error, "Could not weigh the classes of pods"),
+                Err(error) => tracing::warn!(%error, "Could not weigh the classes of pods"),
+            }
+        }
+        if changes.changed().await.is_err() {
+            return;
         }
     }
 }
@@ -63,9 +93,12 @@ async fn collect_images(context: Arc<Context>) {
     }
 }
 
+fn is_over(pod: &Pod) -> bool {
+    matches!(pod.status.as_ref().and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed"))
+}
+
 fn lives(pod: &Pod) -> bool {
-    let over = matches!(pod.status.as_ref().and_then(|s| s.phase.as_deref()), Some("Succeeded" | "Failed"));
-    !over && pod.metadata.deletion_timestamp.is_none()
+    !is_over(pod) && pod.metadata.deletion_timestamp.is_none()
 }
 
 fn shortage(health: Health) -> Option<Shortage> {
@@ -80,8 +113,7 @@ fn shortage(health: Health) -> Option<Shortage> {
 fn has_disk_limit(pod: &Pod) -> bool {
     let Some(spec) = &pod.spec else { return false };
     let volumes = spec.volumes.iter().flatten().filter_map(|v| v.empty_dir.as_ref()).any(|e| e.size_limit.is_some());
-    let limits = spec.containers.iter().filter_map(|c| c.resources.as_ref()?.limits.as_ref()).any(|l| l.contains_key("ephemeral-storage"));
-    volumes || limits
+    volumes || resources::disk_limit(spec).is_some()
 }
 
 fn look(context: &Context, pods: &[Arc<Pod>]) -> Vec<(String, PodFailure)> {
@@ -106,6 +138,7 @@ fn look(context: &Context, pods: &[Arc<Pod>]) -> Vec<(String, PodFailure)> {
                 pod,
                 memory_bytes: i64::try_from(stats.memory_working_set_bytes).unwrap_or(i64::MAX),
                 disk_bytes: measured.bytes,
+                container_disk_bytes: measured.of_containers,
                 over_limit: measured.over_limit,
             }
         })
@@ -116,14 +149,23 @@ fn look(context: &Context, pods: &[Arc<Pod>]) -> Vec<(String, PodFailure)> {
 #[derive(Default)]
 struct DiskUse {
     bytes: i64,
+    of_containers: BTreeMap<String, i64>,
     over_limit: Vec<(String, String)>,
 }
 
 /// Writable layers, logs and emptyDirs of a pod.
 fn disk(context: &Context, pod: &Pod, uid: &str, containers: &[ContainerStatus]) -> DiskUse {
     let own = containers.iter().filter(|c| c.spec.labels.get(runs::POD_UID).is_some_and(|of| of == uid));
-    let layers = own.map(|c| context.config.data_dir.join("containers").join(&c.id));
-    let mut bytes: i64 = layers.chain([context.log_dir(pod)]).map(|path| used_bytes(&path)).sum();
+    let mut runs: Vec<&ContainerStatus> = own.collect();
+    runs.sort_by_key(|run| std::cmp::Reverse(run.created_at));
+    let mut of_containers = BTreeMap::new();
+    for run in runs {
+        // Of a container's runs the newest counts: what an earlier one wrote is out of its reach.
+        let Some(name) = run.spec.labels.get(runs::CONTAINER_NAME).filter(|name| !of_containers.contains_key(*name)) else { continue };
+        let layer = used_bytes(&context.config.data_dir.join("containers").join(&run.id));
+        of_containers.insert(name.clone(), layer.saturating_add(used_bytes(&context.log_dir(pod).join(name))));
+    }
+    let mut bytes = of_containers.values().copied().fold(0, i64::saturating_add);
     let dirs = context.volume_dirs(uid);
     let volumes: Vec<(String, PathBuf, Option<String>)> = pod
         .spec
@@ -146,7 +188,7 @@ fn disk(context: &Context, pod: &Pod, uid: &str, containers: &[ContainerStatus])
             over_limit.push((name, limit));
         }
     }
-    DiskUse { bytes, over_limit }
+    DiskUse { bytes, of_containers, over_limit }
 }
 
 fn used_bytes(path: &Path) -> i64 {

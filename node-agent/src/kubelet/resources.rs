@@ -11,6 +11,9 @@ const PERIOD_US: i64 = 100_000;
 const MIN_QUOTA_US: i64 = 1000;
 const MIN_SHARES: i64 = 2;
 const MAX_SHARES: i64 = 262_144;
+/// The cgroups of the classes; guaranteed pods stand beside them.
+const BURSTABLE: &str = "kubepods/burstable";
+const BEST_EFFORT: &str = "kubepods/besteffort";
 
 /// `cpu.shares` for an amount of cpu.
 pub fn shares(millis: i64) -> u64 {
@@ -68,6 +71,12 @@ pub fn request_millis(spec: &PodSpec, name: &str) -> i64 {
     pod_level(spec, name, false).unwrap_or(containers).saturating_add(get_millis(spec.overhead.as_ref(), name).unwrap_or(0))
 }
 
+/// The bytes that a pod may keep on disk, if any of its containers has a limit: those without one add nothing to it.
+pub(crate) fn disk_limit(spec: &PodSpec) -> Option<i64> {
+    let of = |container: &Container| get_units(container.resources.as_ref()?.limits.as_ref(), "ephemeral-storage");
+    Some(total(spec, |container| of(container).unwrap_or(0))).filter(|bytes| *bytes > 0)
+}
+
 fn pod_level(spec: &PodSpec, name: &str, limit: bool) -> Option<i64> {
     let resources = spec.resources.as_ref()?;
     get_millis(if limit { resources.limits.as_ref() } else { resources.requests.as_ref() }, name)
@@ -103,9 +112,21 @@ pub fn cgroup_path(pod: &Pod) -> String {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     match qos::of_pod(pod) {
         QosClass::Guaranteed => format!("kubepods/pod{uid}"),
-        QosClass::Burstable => format!("kubepods/burstable/pod{uid}"),
-        QosClass::BestEffort => format!("kubepods/besteffort/pod{uid}"),
+        QosClass::Burstable => format!("{BURSTABLE}/pod{uid}"),
+        QosClass::BestEffort => format!("{BEST_EFFORT}/pod{uid}"),
     }
+}
+
+/// `cpu.shares` of the classes' cgroups, by path: each weighs what its pods request together, so that requests hold between classes.
+pub(crate) fn class_shares<'a>(pods: impl Iterator<Item = &'a Pod>) -> [(&'static str, u64); 2] {
+    let burstable = pods.filter(|pod| qos::of_pod(pod) == QosClass::Burstable).filter_map(|pod| pod.spec.as_ref());
+    let millis = burstable.map(|spec| request_millis(spec, "cpu")).fold(0, i64::saturating_add);
+    [(BURSTABLE, shares(millis.min(MAX_SHARES))), (BEST_EFFORT, shares(0))]
+}
+
+/// Most processes of one pod: half of what the kernel has, so that one that forks without end leaves its node able to work. Negative: no limit.
+pub(crate) fn pod_pids_max(pid_max: Option<i64>, threads_max: Option<i64>) -> i64 {
+    pid_max.into_iter().chain(threads_max).min().map_or(-1, |all| all / 2)
 }
 
 #[cfg(test)]
@@ -133,5 +154,23 @@ mod tests {
         let one = pod(json!({"containers": [{"name": "a", "resources": limits("1")}, {"name": "b"}]}));
         assert_eq!((of_pod(&one, 10).cpu_quota_us, pod_memory_limit(&one)), (None, None));
         assert_eq!(cgroup_path(&one), "kubepods/burstable/podu");
+    }
+
+    #[test]
+    fn a_class_weighs_what_its_pods_request() {
+        let pod = |resources| -> Pod {
+            serde_json::from_value(json!({"spec": {"containers": [{"name": "a", "resources": resources}]}})).unwrap()
+        };
+        let all = json!({"cpu": "4", "memory": "1Gi"});
+        let pods =
+            [json!({"requests": {"cpu": "500m"}}), json!({"requests": {"cpu": "1"}}), json!({"requests": all, "limits": all}), json!({})];
+        assert_eq!(class_shares(pods.map(pod).iter()), [("kubepods/burstable", 1536), ("kubepods/besteffort", 2)]);
+        assert_eq!(class_shares([].iter()), [("kubepods/burstable", 2), ("kubepods/besteffort", 2)]);
+    }
+
+    #[test]
+    fn a_pod_may_have_half_of_the_machines_processes() {
+        assert_eq!(pod_pids_max(Some(4_194_304), Some(500_000)), 250_000);
+        assert_eq!((pod_pids_max(Some(32_768), Some(500_000)), pod_pids_max(None, None)), (16_384, -1));
     }
 }

@@ -617,7 +617,7 @@ impl PodWorker {
                 && let Some(attempt) = self.record.containers.get(name).and_then(|r| r.current.as_ref())
             {
                 let (runtime, id) = (Arc::clone(&self.context.runtime), attempt.id.clone());
-                let grace = Duration::from_secs(u64::try_from(grace_seconds).unwrap_or(0));
+                let grace = pod_actions::time_after_signal(Duration::from_secs(u64::try_from(grace_seconds).unwrap_or(0)), Duration::ZERO);
                 threads::detach(move || {
                     if let Err(error) = runtime.stop_container(&id, None, grace) {
                         tracing::warn!(container = id, %error, "Could not hurry the end of a container");

@@ -277,3 +277,16 @@ fn a_container_with_another_image_is_replaced() {
             .check(expected);
     }
 }
+
+#[test]
+fn the_signal_always_has_two_seconds() {
+    for (grace, spent, left) in [(30, 0, 30), (30, 10, 20), (30, 29, 2), (30, 31, 2), (1, 0, 2), (0, 0, 2)] {
+        assert_eq!(time_after_signal(Duration::from_secs(grace), Duration::from_secs(spent)).as_secs(), left, "{grace} - {spent}");
+    }
+}
+
+#[test]
+fn a_pod_says_its_own_grace_period() {
+    let own = |spec: Value| own_grace_seconds(&serde_json::from_value(json!({ "spec": spec })).unwrap());
+    assert_eq!((own(two()), own(json!({"containers": []}))), (7, 30));
+}

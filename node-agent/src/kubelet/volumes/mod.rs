@@ -82,6 +82,10 @@ enum VolumeError {
     Write { path: PathBuf, source: io::Error },
     #[error(transparent)]
     HostPath(#[from] HostPathError),
+    #[error("medium {medium}: this node offers no huge pages")]
+    HugePages { medium: String },
+    #[error("unknown storage medium {medium:?}")]
+    UnknownMedium { medium: String },
     #[error("no volume plugin matched: the type {name} needs a CSI driver here")]
     UnsupportedKind { name: String },
 }
@@ -162,8 +166,15 @@ fn set_up_one(
         return Ok(false);
     }
     if let Some(empty) = &volume.empty_dir {
+        let memory = match empty.medium.as_deref().unwrap_or_default() {
+            "" => false,
+            "Memory" => true,
+            // a directory instead would give ordinary pages to a program that counts on huge ones
+            medium if medium.starts_with("HugePages") => return Err(VolumeError::HugePages { medium: medium.to_owned() }),
+            medium => return Err(VolumeError::UnknownMedium { medium: medium.to_owned() }),
+        };
         let limit = empty.size_limit.as_ref().map(quantity::units).filter(|l| *l > 0);
-        return empty_dir(&path, empty.medium.as_deref() == Some("Memory"), limit.into_iter().chain(memory_limit).min(), group)
+        return empty_dir(&path, memory, limit.into_iter().chain(memory_limit).min(), group)
             .map(|()| false)
             .map_err(|source| VolumeError::Make { path: path.clone(), source });
     }
@@ -345,5 +356,22 @@ mod tests {
         fs::write(path.join("kept"), "x").unwrap();
         empty_dir(&path, false, None, None).unwrap();
         assert!(path.join("kept").exists());
+    }
+
+    #[test]
+    fn a_medium_that_the_node_has_not_got_is_no_plain_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        let dirs = VolumeDirs { disk: dir.path().join("disk"), memory: dir.path().join("memory") };
+        let volumes =
+            ["HugePages", "HugePages-2Mi", "Tape"].map(|medium| serde_json::json!({"name": medium, "emptyDir": {"medium": medium}}));
+        let pod: Pod = serde_json::from_value(serde_json::json!({"spec": {"containers": [], "volumes": volumes}})).unwrap();
+        let input = PayloadInput { pod: &pod, sources: &Default::default(), facts: &Default::default(), tokens: &Default::default() };
+        let messages: Vec<String> = set_up(&dirs, &input, "v1", None).unwrap_err().into_iter().map(|problem| problem.message).collect();
+        let none = "this node offers no huge pages";
+        assert_eq!(
+            messages,
+            [&format!("medium HugePages: {none}"), &format!("medium HugePages-2Mi: {none}"), "unknown storage medium \"Tape\""]
+        );
+        assert!(!dirs.disk.exists());
     }
 }
