@@ -6,6 +6,7 @@ use futures::{SinkExt as _, StreamExt as _};
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::signal::unix::{SignalKind, signal};
+use trierarch_agent::streaming::channels::FROM_START;
 use trierarch_client::upgrade::Frame;
 
 use super::discovery::escape;
@@ -73,6 +74,10 @@ pub trait Sink {
     /// # Errors
     /// When it can take no more.
     fn stderr(&mut self, bytes: &[u8]) -> anyhow::Result<()>;
+    /// For output that is wanted from the process' start: what its log had before attaching. It stands in where the server cannot begin there.
+    fn earlier(&self) -> Option<Vec<u8>> {
+        None
+    }
 }
 
 /// The user's own streams.
@@ -140,7 +145,12 @@ pub fn report(code: u8) -> anyhow::Result<()> {
 /// What kept the process from running.
 pub async fn ended(session: &Session, ask: &Ask, mut input: impl AsyncRead + Unpin, output: &mut impl Sink) -> anyhow::Result<End> {
     session.refuse_impersonation(ask.verb)?;
-    let (socket, protocol) = session.client.websocket(&ask.path(), PROTOCOLS).await?;
+    let earlier = output.earlier();
+    let offered: Vec<&str> = earlier.iter().map(|_| FROM_START).chain(PROTOCOLS.iter().copied()).collect();
+    let (socket, protocol) = session.client.websocket(&ask.path(), &offered).await?;
+    if let Some(earlier) = earlier.filter(|_| protocol != FROM_START) {
+        output.stdout(&earlier)?;
+    }
     let (mut send, mut receive) = socket.split();
     let mut resized = signal(SignalKind::window_change())?;
     if ask.tty
@@ -174,7 +184,7 @@ pub async fn ended(session: &Session, ask: &Ask, mut input: impl AsyncRead + Unp
                     send.send(frame(STDIN, &buffer[..count])).await?;
                 } else {
                     reading = false;
-                    if protocol == PROTOCOLS[0] {
+                    if protocol == PROTOCOLS[0] || protocol == FROM_START {
                         send.send(Frame::Binary(vec![CLOSE, STDIN].into())).await?;
                     }
                 }

@@ -18,6 +18,12 @@ pub const RESIZE: u8 = 4;
 /// v5: the second byte names a channel that the sender closes.
 pub const CLOSE: u8 = 255;
 
+/// Our own sub-protocol of attach: as version 5, but output begins at the container's start. Reading the log and then attaching, as other
+/// clients must, loses what is written in between.
+pub const FROM_START: &str = "from-start.v5.channel.trierarch.io";
+/// The annotation by which a pod allows [`FROM_START`]: the right to attach is not the right to read logs.
+pub const FROM_START_ALLOWED: &str = "trierarch.io/attach-from-start";
+
 /// A terminal's size is two numbers.
 const SIZE_BYTES_MAX: usize = 1024;
 
@@ -46,6 +52,14 @@ impl Dialect {
     /// The best of the offered sub-protocols (a list as in the header); no offer at all stands for the oldest one.
     pub fn choose(offered: &str) -> Option<Self> {
         DIALECTS.iter().copied().find(|dialect| offered.split(',').any(|o| o.trim() == dialect.protocol))
+    }
+
+    /// As [`Dialect::choose`], with [`FROM_START`] before all others where it is allowed.
+    pub(super) fn choose_for(offered: &str, from_start_allowed: bool) -> Option<Self> {
+        match from_start_allowed && offered.split(',').any(|o| o.trim() == FROM_START) {
+            true => Some(Self { protocol: FROM_START, ..DIALECTS[0] }),
+            false => Self::choose(offered),
+        }
     }
 
     /// A message of a channel: bytes, or text where the dialect wants it.
@@ -148,5 +162,12 @@ mod tests {
         assert_eq!(exit_status(42)["details"]["causes"][0], json!({"reason": "ExitCode", "message": "42"}));
         assert_eq!(parse_size(br#"{"Width":80,"Height":24}"#), Some((80, 24)));
         assert_eq!(parse_size(format!("{{\"Width\":80,\"Height\":24,\"x\":[{}0]}}", "0,".repeat(1000)).as_bytes()), None);
+    }
+
+    #[test]
+    fn output_from_the_start_must_be_asked_for_and_allowed() {
+        let chosen = |offered: &str, allowed| Dialect::choose_for(offered, allowed).map(|dialect| dialect.protocol);
+        let (usual, both) = ("v5.channel.k8s.io", format!("{FROM_START}, v5.channel.k8s.io"));
+        assert_eq!([chosen(&both, true), chosen(&both, false), chosen(usual, true)], [Some(FROM_START), Some(usual), Some(usual)]);
     }
 }

@@ -26,9 +26,11 @@ pub struct LogOptions {
     pub limit_bytes: Option<usize>,
     /// The run before.
     pub previous: bool,
+    /// Only this stream, as log files name it: `stdout` or `stderr`.
+    pub stream: Option<&'static str>,
 }
 
-/// A query parameter whose value is no number or time.
+/// A query parameter whose value makes no sense.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid value {value:?} for {name}")]
 pub struct InvalidOption {
@@ -40,7 +42,7 @@ impl LogOptions {
     /// Reads a query.
     ///
     /// # Errors
-    /// A value that is no number or time.
+    /// A value that is no number, time or stream.
     pub fn parse(query: &[(String, String)], now: Timestamp) -> Result<Self, InvalidOption> {
         let mut options = Self::default();
         let flag = |v: &str| v == "true" || v == "1" || v.is_empty();
@@ -58,6 +60,14 @@ impl LogOptions {
                     options.since = now.checked_sub(SignedDuration::from_secs(seconds)).ok();
                 }
                 "sinceTime" => options.since = Some(value.parse().map_err(|_unreadable| bad(name, value))?),
+                "stream" => {
+                    options.stream = match value.as_str() {
+                        "" | "All" => None,
+                        "Stdout" => Some("stdout"),
+                        "Stderr" => Some("stderr"),
+                        _ => return Err(bad(name, value)),
+                    };
+                }
                 _ => {}
             }
         }
@@ -70,19 +80,26 @@ impl LogOptions {
 pub struct Line<'a> {
     /// As written.
     pub time: &'a str,
+    /// `stdout` or `stderr`.
+    pub stream: &'a [u8],
     /// The text, without a line end.
     pub text: &'a [u8],
     /// The line goes on in the next entry.
     pub partial: bool,
 }
 
+impl Line<'_> {
+    fn is_of(&self, stream: Option<&str>) -> bool {
+        stream.is_none_or(|wanted| wanted.as_bytes() == self.stream)
+    }
+}
+
 /// Reads one line of a log file; `None` for one that is not in the format.
 pub fn parse(line: &[u8]) -> Option<Line<'_>> {
     let mut parts = line.splitn(4, |b| *b == b' ');
     let time = std::str::from_utf8(parts.next()?).ok()?;
-    parts.next()?;
-    let tag = parts.next()?;
-    Some(Line { time, text: parts.next().unwrap_or_default(), partial: tag.starts_with(b"P") })
+    let (stream, tag) = (parts.next()?, parts.next()?);
+    Some(Line { time, stream, text: parts.next().unwrap_or_default(), partial: tag.starts_with(b"P") })
 }
 
 /// What of one line of the file goes to the reader.
@@ -92,7 +109,7 @@ pub fn render(line: &[u8], options: &LogOptions, into: &mut Vec<u8>) {
 
 /// The same for entry after entry: a long line has several, and one time.
 pub(super) fn render_next(line: &[u8], options: &LogOptions, goes_on: &mut bool, into: &mut Vec<u8>) {
-    let Some(line) = parse(line) else { return };
+    let Some(line) = parse(line).filter(|line| line.is_of(options.stream)) else { return };
     if let Some(since) = options.since
         && line.time.parse::<Timestamp>().is_ok_and(|time| time < since)
     {
@@ -113,6 +130,11 @@ pub(super) fn render_next(line: &[u8], options: &LogOptions, goes_on: &mut bool,
 /// # Errors
 /// The file's.
 pub fn tail_start(file: &mut (impl Read + Seek), lines: usize) -> io::Result<u64> {
+    tail_start_of(file, lines, None)
+}
+
+/// The same, counting the lines of one stream only.
+pub(super) fn tail_start_of(file: &mut (impl Read + Seek), lines: usize, stream: Option<&str>) -> io::Result<u64> {
     let mut position = file.seek(SeekFrom::End(0))?;
     if lines == 0 {
         return Ok(position);
@@ -134,7 +156,7 @@ pub fn tail_start(file: &mut (impl Read + Seek), lines: usize) -> io::Result<u64
             continue;
         }
         let start = before.map_or(0, |at| at + 1);
-        if parse(&body[start..]).is_some_and(|line| !line.partial) {
+        if parse(&body[start..]).is_some_and(|line| !line.partial && line.is_of(stream)) {
             found += 1;
             if found > lines {
                 return Ok(position + text.len() as u64);
@@ -228,5 +250,16 @@ mod tests {
             .iter()
             .for_each(|line| render_next(line.as_bytes(), &options, &mut goes_on, &mut out));
         assert_eq!(out, b"1 ab\n3 c\n");
+    }
+
+    #[test]
+    fn one_stream_can_be_chosen() {
+        let of = |stream: &str| LogOptions::parse(&[("stream".to_owned(), stream.to_owned())], Timestamp::UNIX_EPOCH);
+        for (stream, all, last) in [("Stdout", "one\n\n", "\n"), ("Stderr", "two\n", "two\n"), ("All", "one\ntwo\n\n", "\n")] {
+            let options = of(stream).unwrap();
+            let start = tail_start_of(&mut Cursor::new(LOG), 1, options.stream).unwrap();
+            assert_eq!([read(&options, 0), read(&options, usize::try_from(start).unwrap())], [all, last], "{stream}");
+        }
+        assert!(of("Stdin").is_err());
     }
 }

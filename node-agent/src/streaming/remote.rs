@@ -49,6 +49,8 @@ pub struct Wanted {
     pub stderr: bool,
     /// With a terminal.
     pub tty: bool,
+    /// Attach only: output begins with what the container has written so far.
+    pub from_start: bool,
 }
 
 impl Wanted {
@@ -61,6 +63,7 @@ impl Wanted {
             stdout: flag(["output", "stdout"]),
             stderr: flag(["error", "stderr"]),
             tty: flag(["tty", "tty"]),
+            from_start: false,
         }
     }
 }
@@ -148,8 +151,9 @@ async fn exec(runtime: Arc<Runtime>, id: String, wanted: Wanted, inputs: mpsc::R
 
 async fn attach(runtime: Arc<Runtime>, id: String, wanted: Wanted, inputs: mpsc::Receiver<In>, outputs: mpsc::Sender<Out>) {
     let (other, target) = (Arc::clone(&runtime), id.clone());
+    let attach = if wanted.from_start { Runtime::attach_from_start } else { Runtime::attach };
     let attached =
-        tokio::task::spawn_blocking(move || other.attach(&target, wanted.stdin, wanted.stdout, wanted.stderr && !wanted.tty)).await;
+        tokio::task::spawn_blocking(move || attach(&other, &target, wanted.stdin, wanted.stdout, wanted.stderr && !wanted.tty)).await;
     let mut handle = match attached {
         Ok(Ok(handle)) => handle,
         Ok(Err(error)) => {
@@ -241,7 +245,7 @@ mod tests {
     #[test]
     fn both_spellings_of_a_query_are_read() {
         let pairs = |list: &[(&str, &str)]| list.iter().map(|(a, b)| ((*a).to_owned(), (*b).to_owned())).collect::<Vec<_>>();
-        let expected = Wanted { command: vec!["ls".into(), "-l".into()], stdin: true, stdout: true, stderr: false, tty: true };
+        let expected = Wanted { command: vec!["ls".into(), "-l".into()], stdin: true, stdout: true, tty: true, ..Wanted::default() };
         assert_eq!(Wanted::parse(&pairs(&[("command", "ls"), ("command", "-l"), ("input", "1"), ("output", "1"), ("tty", "1")])), expected);
         assert_eq!(
             Wanted::parse(&pairs(&[("command", "ls"), ("command", "-l"), ("stdin", "true"), ("stdout", "true"), ("tty", "true")])),

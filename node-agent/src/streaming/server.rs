@@ -315,9 +315,11 @@ impl Server {
         let runtime = Arc::clone(&self.context.runtime);
         match upgrade_of(request.headers()) {
             Some(Upgrade::WebSocket { key, offered }) => {
-                let Some(dialect) = channels::Dialect::choose(&offered) else {
+                let allowed = attach && pod.metadata.annotations.as_ref().is_some_and(|all| all.contains_key(channels::FROM_START_ALLOWED));
+                let Some(dialect) = channels::Dialect::choose_for(&offered, allowed) else {
                     return text(StatusCode::BAD_REQUEST, format!("unable to upgrade: no supported sub-protocol in {offered:?}"));
                 };
+                wanted.from_start = dialect.protocol == channels::FROM_START;
                 let answer = websocket_answer(&key, dialect.protocol);
                 tokio::spawn(async move {
                     match hyper::upgrade::on(request).await {
@@ -519,7 +521,7 @@ async fn send_log(
     let mut left = options.limit_bytes.unwrap_or(usize::MAX);
     if let Some(lines) = options.tail_lines {
         let mut same = file.try_clone().await?.into_std().await;
-        let start = tokio::task::spawn_blocking(move || logs::tail_start(&mut same, lines)).await??;
+        let start = tokio::task::spawn_blocking(move || logs::tail_start_of(&mut same, lines, options.stream)).await??;
         file.seek(std::io::SeekFrom::Start(start)).await?;
     }
     let mut buffer = vec![0; 64 * 1024];
@@ -557,6 +559,8 @@ async fn send_log(
             _ => false,
         };
         if rotated {
+            // The old file may have got its last lines since it was read.
+            file.read_to_end(&mut pending).await?;
             file = tokio::fs::File::open(path).await?;
             continue;
         }

@@ -4,12 +4,13 @@ use std::time::Duration;
 
 use anyhow::bail;
 use serde_json::{Value, json};
+use trierarch_agent::streaming::channels::FROM_START_ALLOWED;
 use trierarch_client::Request;
 
 use super::create::Common;
 use crate::kubectl::mutate::{self, DryRun, Report};
 use crate::kubectl::output::{line, note};
-use crate::kubectl::remote::{self, Ask};
+use crate::kubectl::remote::{self, Ask, Own, Sink};
 use crate::kubectl::select::Found;
 use crate::kubectl::session::Session;
 use crate::kubectl::{duration, errors, last_applied, pods, terminal};
@@ -177,6 +178,9 @@ pub async fn run(session: &Session, args: RunArgs) -> anyhow::Result<()> {
     if session.namespace_given {
         pod["metadata"]["namespace"] = json!(session.namespace);
     }
+    if attach {
+        trierarch_api::merge::json::merge(&mut pod, &json!({"metadata": {"annotations": {FROM_START_ALLOWED: "true"}}}));
+    }
     if args.common.save_config {
         pod = last_applied::with_annotation(&pod);
     }
@@ -221,6 +225,30 @@ pub async fn run(session: &Session, args: RunArgs) -> anyhow::Result<()> {
     outcome
 }
 
+/// The user's streams, for all that a container writes from its start on.
+struct FromStart {
+    /// Its log before attaching.
+    early: Vec<u8>,
+    /// Where to go on in the log if attaching fails.
+    shown_bytes: usize,
+}
+
+impl Sink for FromStart {
+    fn stdout(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+        self.shown_bytes += bytes.len();
+        Own.stdout(bytes)
+    }
+
+    fn stderr(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+        self.shown_bytes += bytes.len();
+        Own.stderr(bytes)
+    }
+
+    fn earlier(&self) -> Option<Vec<u8>> {
+        Some(self.early.clone())
+    }
+}
+
 async fn attached(session: &Session, args: &RunArgs, pod: &Value) -> anyhow::Result<()> {
     let timeout = duration::parse(&args.pod_running_timeout)?.max(Duration::from_secs(1));
     let pod = pods::until_running(session, pod, timeout, true).await?;
@@ -234,8 +262,10 @@ async fn attached(session: &Session, args: &RunArgs, pod: &Value) -> anyhow::Res
         }
         answer => answer?.body.to_vec(),
     };
-    crate::kubectl::output::emit_bytes(&early)?;
-    if is_running {
+    let mut output = FromStart { early, shown_bytes: 0 };
+    if !is_running {
+        Own.stdout(&output.early)?;
+    } else {
         let mut tty = args.tty;
         if tty && !terminal::is_terminal() {
             note("Unable to use a TTY - input is not a terminal or the right kind of file");
@@ -253,13 +283,16 @@ async fn attached(session: &Session, args: &RunArgs, pod: &Value) -> anyhow::Res
             stdin: args.stdin,
             tty: args.tty,
         };
-        if let Err(error) = remote::interactive(session, &ask).await {
+        let raw = if ask.tty { terminal::Raw::enter()? } else { None };
+        let outcome = remote::stream(session, &ask, tokio::io::stdin(), &mut output).await;
+        drop(raw);
+        if let Err(error) = outcome {
             if error.downcast_ref::<errors::Exit>().is_some() {
                 return Err(error);
             }
             note(format!("warning: couldn't attach to pod/{}, falling back to streaming logs: {error:#}", args.name));
             let whole = session.send(Request::get(log)).await?.body;
-            crate::kubectl::output::emit_bytes(whole.strip_prefix(&early[..]).unwrap_or(&whole))?;
+            Own.stdout(whole.get(output.shown_bytes..).unwrap_or_default())?;
         }
     }
     if args.restart != "Never" {
