@@ -96,6 +96,24 @@ enum Verb {
     Logs(verbs::containers::LogsArgs),
     /// Run a further process in a container of run
     Exec(verbs::run::ExecArgs),
+    /// Run containers of run again that have ended
+    Start(verbs::start::Args),
+    /// End containers of run and start them again
+    Restart(verbs::restart::Args),
+    /// Send containers of run a signal
+    Kill(verbs::kill::Args),
+    /// Wait for containers of run to end, and print their exit codes
+    Wait(verbs::wait::Args),
+    /// Join this terminal to a container of run
+    Attach(verbs::attach::Args),
+    /// Describe containers of run as JSON
+    Inspect(verbs::inspect::Args),
+    /// Show what containers of run use
+    Stats(verbs::stats::Args),
+    /// Copy files to and from a container of run
+    Cp(verbs::cp::Args),
+    /// List, make and remove volumes of run
+    Volume(verbs::volume::Args),
     /// Remove containers of run
     Rm(verbs::containers::RmArgs),
     /// Talk to a cluster as the real kubectl does
@@ -172,7 +190,15 @@ fn main() -> ExitCode {
         let _installed = rustls::crypto::ring::default_provider().install_default();
         return kubectl::main(words);
     }
-    let cli = parse();
+    let cli = match parse() {
+        Ok(cli) => cli,
+        // the usual 2 could be the exit code of the container's program
+        Err(error) if error.use_stderr() && words.get(1).is_some_and(|verb| verb == "run") => {
+            let _nobody_reads = error.print();
+            return ExitCode::from(verbs::run::NOT_RUN);
+        }
+        Err(error) => error.exit(),
+    };
     log::start(cli.verb.default_log());
     // one provider for every TLS configuration of the process; a second call would only find it there
     let _installed = rustls::crypto::ring::default_provider().install_default();
@@ -189,10 +215,10 @@ fn main() -> ExitCode {
 }
 
 /// On a thread of its own where there is one: describing all verbs takes most of a megabyte of stack, which the main thread would keep for good.
-fn parse() -> Cli {
-    match std::thread::Builder::new().stack_size(8 << 20).spawn(Cli::parse) {
+fn parse() -> Result<Cli, clap::Error> {
+    match std::thread::Builder::new().stack_size(8 << 20).spawn(Cli::try_parse) {
         Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
-        Err(_no_thread) => Cli::parse(),
+        Err(_no_thread) => Cli::try_parse(),
     }
 }
 
@@ -225,6 +251,15 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::Exec(args) => verbs::run::run_exec(&args),
         Verb::Stop(args) => verbs::containers::stop(&args),
         Verb::Rm(args) => verbs::containers::rm(&args),
+        Verb::Start(args) => verbs::start::run(&args),
+        Verb::Restart(args) => verbs::restart::run(&args),
+        Verb::Kill(args) => verbs::kill::run(&args),
+        Verb::Wait(args) => verbs::wait::run(&args),
+        Verb::Attach(args) => verbs::attach::run(&args),
+        Verb::Inspect(args) => verbs::inspect::run(&args),
+        Verb::Stats(args) => verbs::stats::run(&args),
+        Verb::Cp(args) => verbs::cp::run(&args),
+        Verb::Volume(args) => verbs::volume::run(&args),
         Verb::RunKeeper(args) => verbs::run::run_keeper(&args),
         Verb::Kubectl(args) => kubectl::run(args),
         Verb::Raft(args) => verbs::raft::run(&args),

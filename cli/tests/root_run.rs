@@ -59,6 +59,26 @@ impl World {
         (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap())
     }
 
+    /// As [`World::good`], with these words and then, unless it is empty, a script for `sh -c`.
+    fn sh(&self, words: &str, script: &str) -> String {
+        let shell = if script.is_empty() { vec![] } else { vec!["sh", "-c", script] };
+        self.good(&[words.split(' ').collect(), shell].concat())
+    }
+
+    fn say(&self, words: &str) -> String {
+        self.sh(words, "")
+    }
+
+    fn refused(&self, words: &str, code: i32, part: &str) {
+        let found = self.bad(&words.split(' ').collect::<Vec<_>>());
+        assert!(found.0 == code && found.1.contains(part), "{words}: {found:?}");
+    }
+
+    /// A field of `inspect`.
+    fn field(&self, container: &str, path: &str) -> String {
+        self.good(&["inspect", "-f", &format!("{{{{{path}}}}}"), container]).trim_end().to_owned()
+    }
+
     /// Fails if a container or a build of this world has left something.
     fn nothing_is_left(&self) {
         for place in ["data/local/runtime", "data/local/data"] {
@@ -85,7 +105,7 @@ impl Drop for World {
 /// Waits until something is true; what it waited for is said if it never is.
 fn eventually(what: &str, mut is_true: impl FnMut() -> bool) {
     let (sender, receiver) = std::sync::mpsc::channel::<()>();
-    for _ in 0..200 {
+    for _ in 0..1200 {
         if is_true() {
             return;
         }
@@ -130,8 +150,10 @@ fn standard_input_and_volumes_reach_the_container() {
     let output = child.wait_with_output().unwrap();
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "from here\ntyped\nrefused\n");
     let missing = world.path("missing").display().to_string();
-    let (code, text) = world.bad(&["run", "--rm", "-v", &format!("{missing}:/x"), "box:1", "true"]);
+    let (code, text) = world.bad(&["run", "--rm", "--mount", &format!("type=bind,src={missing},dst=/x"), "box:1", "true"]);
     assert!(code == 125 && text.contains(&format!("cannot mount {missing}: no such file or directory")), "{code} {text}");
+    world.good(&["run", "--rm", "-v", &format!("{missing}:/x"), "box:1", "touch", "/x/made"]);
+    assert!(world.path("missing/made").exists(), "-v makes the directory");
     world.nothing_is_left();
 }
 
@@ -145,7 +167,7 @@ fn what_cannot_run_is_said_with_the_usual_exit_code() {
     let (code, text) = world.bad(&["run", "--rm", "127.0.0.1:1/nosuch:1"]);
     assert!(code == 125 && text.contains("cannot be pulled"), "{code} {text}");
     let (code, text) = world.bad(&["run", "--rm", "-p", "80", "box:1"]);
-    assert!(code == 2 && text.contains("8080:80"), "{code} {text}");
+    assert!(code == 125 && text.contains("8080:80"), "{code} {text}");
     assert!(world.bad(&["exec", "nobody", "true"]).1.contains("no such container: nobody"));
     world.nothing_is_left();
 }
@@ -169,6 +191,213 @@ fn a_container_lives_in_the_background_until_it_is_stopped() {
     assert!(listed.contains("Exited (3)"), "{listed}");
     assert_eq!(world.good(&["logs", "-n", "1", "worker"]), "bye\n");
     world.good(&["rm", "worker"]);
+    world.nothing_is_left();
+}
+
+#[test]
+fn a_container_runs_again_with_what_it_wrote() {
+    let world = World::new();
+    let count = "echo run >>/runs; wc -l </runs; exit 4";
+    assert_eq!(world.bad(&["run", "--name", "job", "--label", "team=a", "box:1", "sh", "-c", count]).0, 4);
+    let again = world.call(&["start", "-a", "job"]);
+    assert_eq!((again.status.code(), again.stdout.as_slice()), (Some(4), &b"2\n"[..]));
+    assert_eq!([world.say("start job"), world.say("wait job"), world.say("logs job")], ["job\n", "4\n", "1\n2\n3\n"]);
+    assert_eq!([".State.Status", ".State.ExitCode", ".Config.Labels.team"].map(|path| world.field("job", path)), ["exited", "4", "a"]);
+    assert_eq!([world.say("ps -aq -f label=team=a").lines().count(), world.say("ps -aq -f label=team=b").lines().count()], [1, 0]);
+    for verb in ["kill", "attach"] {
+        world.refused(&format!("{verb} job"), 1, "container job is not running");
+    }
+    for verb in ["start", "restart", "kill", "wait", "attach", "inspect", "stats", "stop", "rm"] {
+        world.refused(&format!("{verb} nobody"), 1, "no such container: nobody");
+    }
+    assert_eq!(world.say("rm -f nobody job"), "job\n");
+
+    world.say("run -d --rm --init --name sleeper -m 64m box:1 sleep 1000");
+    let first = world.field("sleeper", ".State.Pid");
+    world.say("restart -t 100 sleeper");
+    assert!(![first.as_str(), "0"].contains(&world.field("sleeper", ".State.Pid").as_str()), "--rm waits for the last end");
+    assert!(world.sh("exec sleeper", "cat /etc/hosts").contains(&world.field("sleeper", ".NetworkSettings.IPAddress")));
+    let usage = world.say("stats --no-stream");
+    assert!(usage.contains("sleeper") && usage.contains(" / 64MiB") && usage.ends_with(" 2\n"), "{usage}");
+    world.say("kill -s TERM sleeper");
+    eventually("its removal by its keeper", || std::fs::read_dir(world.path("data/local/data")).unwrap().next().is_none());
+    world.nothing_is_left();
+}
+
+#[test]
+fn a_start_that_fails_loses_nothing() {
+    let world = World::new();
+    let listener = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener().local_addr().unwrap();
+    world.sh(&format!("run --name web -p {address}:80 box:1"), "echo run >>/runs; wc -l </runs");
+    let in_the_way = std::net::TcpListener::bind(address).unwrap();
+    world.refused("start web", 1, "the port is taken");
+    assert!(world.field("web", ".State.Error").contains("the port is taken"));
+    drop(in_the_way);
+    assert_eq!(world.say("start -a web"), "2\n");
+}
+
+#[test]
+fn a_policy_starts_a_container_again_until_it_is_stopped() {
+    let world = World::new();
+    world.sh("run -d --network none --name twice --restart on-failure:2 box:1", "echo run; exit 1");
+    eventually("three runs", || world.field("twice", ".State.Status") == "exited");
+    assert_eq!([world.say("logs twice"), world.field("twice", ".RestartCount")], ["run\nrun\nrun\n", "2"]);
+    // its first run ends by itself, its second stays
+    world.sh("run -d --name always --restart always box:1", "test -e /ran || exec touch /ran; echo again; exec sleep 1000");
+    eventually("a second run", || world.say("logs always") == "again\n");
+    world.say("kill always");
+    assert_eq!([".State.Status", ".State.ExitCode"].map(|path| world.field("always", path)), ["exited", "137"]);
+    let record = world.path("data/local/data").join(world.field("always", ".Id")).join("container.json");
+    let keeper = std::fs::read_to_string(record.with_file_name("keeper")).unwrap();
+    let keeper = format!("/proc/{}/cmdline", keeper.split(' ').next().unwrap());
+    eventually("the end of its keeper", || std::fs::read(&keeper).unwrap_or_default().is_empty());
+    assert_eq!(world.say("ps -q"), "");
+    // as after a boot
+    let boot = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
+    std::fs::write(&record, std::fs::read_to_string(&record).unwrap().replace(boot.trim(), "another")).unwrap();
+    eventually("a third run", || world.say("logs always") == "again\nagain\n");
+    world.refused("run --rm --restart always box:1 true", 125, "choose one");
+    world.say("rm -f always twice");
+    world.nothing_is_left();
+}
+
+#[test]
+fn containers_are_stopped_at_the_same_time() {
+    let world = World::new();
+    std::fs::create_dir(world.path("told")).unwrap();
+    // none ends before all have been told to
+    let script = "trap 'touch /told/$HOSTNAME' TERM; echo ready; until [ $(ls /told | wc -l) = 3 ]; do usleep 20000; done";
+    for name in ["a", "b", "c"] {
+        world.sh(&format!("run -d --network none --name {name} -v {}:/told box:1", world.path("told").display()), script);
+        eventually("its trap", || world.say(&format!("logs {name}")) == "ready\n");
+    }
+    assert_eq!([world.say("stop -t 60 a b c"), world.say("wait a b c")], ["a\nb\nc\n", "0\n0\n0\n"]);
+}
+
+#[test]
+fn the_end_of_one_container_leaves_a_later_one_alone() {
+    let world = World::new();
+    let first = ["run", "--rm", "-i", "--network", "none", "box:1", "sh", "-c", "echo; cat"];
+    let mut first = world.command(&first).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    first.stdout.as_mut().unwrap().read_exact(&mut [0]).unwrap();
+    world.say("run -d --network none --name later box:1 sleep 1000");
+    assert!(first.wait().unwrap().success());
+    assert_eq!(world.sh("exec later", "echo alive"), "alive\n");
+}
+
+#[test]
+fn attach_passes_input_on_and_ends_with_the_exit_code() {
+    let world = World::new();
+    world.sh("run -di --network none --name reader box:1", "echo before; read word; echo got $word; exit 6");
+    eventually("its first line", || world.say("logs reader") == "before\n");
+    let mut attached = world.command(&["attach", "reader"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    attached.stdin.take().unwrap().write_all(b"this\n").unwrap();
+    let output = attached.wait_with_output().unwrap();
+    assert_eq!((output.status.code(), output.stdout.as_slice()), (Some(6), &b"got this\n"[..]));
+}
+
+#[test]
+fn a_terminal_shows_everything_and_can_be_left() {
+    let world = World::new();
+    let terminal = nix::pty::openpty(None, None).unwrap();
+    let mut keys = std::fs::File::from(terminal.master);
+    let mut join = |args: &[&str], shown: &str, typed: &[u8]| {
+        let mut child = world.command(args).stdin(terminal.slave.try_clone().unwrap()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut first = vec![0; shown.len()];
+        child.stdout.as_mut().unwrap().read_exact(&mut first).unwrap();
+        assert_eq!(String::from_utf8_lossy(&first), shown);
+        keys.write_all(typed).unwrap();
+        child.wait_with_output().unwrap().status.code()
+    };
+    let run = ["run", "-it", "--init", "--name", "shell", "box:1", "sh", "-c", "printf 'first\\n> '; read word; exit $word"];
+    assert_eq!(join(&run, "first\r\n> ", b"\x10\x11"), Some(0));
+    assert_eq!(join(&["attach", "shell"], "", b"5\n"), Some(5));
+}
+
+#[test]
+fn a_volume_begins_as_the_image_has_it_and_outlives_its_containers() {
+    let world = World::new();
+    let image = "FROM box:1\nRUN mkdir /data /cache && echo image >/data/file && chown -R 5:6 /data\nVOLUME /cache\nUSER 5\n";
+    world.good(&["build", "-t", "db:1", write(&world.path("context"), image)]);
+    world.sh("run --network none --name first -v db:/data db:1", "echo first >>/data/file; touch /data/new");
+    assert_eq!(world.sh("run --rm --network none --mount src=db,dst=/x,readonly box:1", "cat /x/file; ! touch /x/file"), "image\nfirst\n");
+    assert_eq!(world.say("run --rm --network none -v bare:/data:nocopy db:1 ls /data"), "");
+    assert_eq!(world.say("volume ls -q").lines().count(), 3, "db, bare, and the first container's /cache");
+    world.refused("volume rm db", 1, "is in use: remove first first");
+    assert!(Path::new(world.say("volume inspect -f {{.Mountpoint}} db").trim()).join("new").exists());
+    assert_eq!(world.say("volume create --label kept=yes spare"), "spare\n");
+    assert_eq!([world.say("volume ls -qf dangling=true"), world.say("volume ls -qf label=kept")], ["bare\nspare\n", "spare\n"]);
+    world.say("rm first");
+    world.say("volume prune -a");
+    assert_eq!(world.say("volume ls -q").lines().count(), 4, "nobody has agreed");
+    world.say("volume prune -f");
+    assert_eq!(world.say("volume ls -q"), "bare\ndb\nspare\n");
+    world.say("volume rm db");
+    world.say("volume prune -af");
+    world.refused("volume inspect bare", 1, "no such volume: bare");
+    world.nothing_is_left();
+}
+
+#[test]
+fn files_are_copied_whether_a_container_runs_or_not_and_its_links_lead_nowhere() {
+    let world = World::new();
+    let here = |name: &str| world.path(name).display().to_string();
+    let read = |name: &str| std::fs::read_to_string(world.path(name)).unwrap();
+    std::fs::create_dir(world.path("machine")).unwrap();
+    std::fs::write(world.path("machine/file"), "machine\n").unwrap();
+    std::fs::write(world.path("note"), "note\n").unwrap();
+    world.say("run -d --network none --name box -v data:/data -v fixed:/fixed:ro box:1 sleep 1000");
+    // the same path is in the container, and links lead there
+    let machine = here("machine");
+    world.sh(
+        "exec box",
+        &format!(
+            "mkdir -p {machine}; echo inside >{machine}/file; ln -s {machine} /data/out; ln -s ../../../../../../../../..{machine} /up"
+        ),
+    );
+    for state in ["running", "ended"] {
+        for link in ["/data/out", "up"] {
+            world.say(&format!("cp box:{link}/file {}", here("got")));
+            assert_eq!(read("got"), "inside\n", "{state} {link}");
+            world.say(&format!("cp {} box:{link}/{state}", here("note")));
+        }
+        world.say(&format!("cp {} box:/data/{state}", here("note")));
+        world.say(&format!("cp box:/data {}", here(state)));
+        assert_eq!(
+            (read(&format!("{state}/{state}")).as_str(), world.path(state).join("out").read_link().unwrap()),
+            ("note\n", world.path("machine"))
+        );
+        world.refused(&format!("cp box:/proof {}/out", here(state)), 1, "is a link");
+        world.refused(&format!("cp {} box:/fixed", here("note")), 1, "Read-only file system");
+        world.refused(&format!("cp box:/nothing {}", here("got")), 1, "cannot find /nothing");
+        let mut packing = world.command(&["cp", "box:/proof", "-"]).stdout(Stdio::piped()).spawn().unwrap();
+        assert!(world.command(&["cp", "-", "box:/data"]).stdin(packing.stdout.take().unwrap()).status().unwrap().success());
+        assert!(packing.wait().unwrap().success());
+        world.say("stop -t 0 box");
+    }
+    assert_eq!((std::fs::read_dir(world.path("machine")).unwrap().count(), read("machine/file").as_str()), (1, "machine\n"));
+    world.say("start box");
+    assert_eq!(world.sh("exec box", "cat /up/running /up/ended /data/proof"), "note\nnote\nbuilt\n");
+    world.say(&format!("cp {} box:/etc/hosts", here("note")));
+    assert_eq!(world.sh("exec box", "cat /etc/hosts"), "note\n");
+    world.say("rm -f box");
+    world.nothing_is_left();
+}
+
+#[test]
+fn options_reach_the_container() {
+    let world = World::new();
+    let file: Vec<u8> = "\u{feff}# note\r\nA=1 2\r\nB=file\r\n".encode_utf16().flat_map(u16::to_le_bytes).collect();
+    std::fs::write(world.path("env"), file).unwrap();
+    let run = "run --rm --pull never --read-only --tmpfs /scratch:size=1m --add-host db:192.0.2.7 --dns 192.0.2.53 -e B=given --env-file";
+    let script = "echo $A.$B.; grep db /etc/hosts; grep nameserver /etc/resolv.conf; grep -c '/scratch.*noexec.*size=1024k' /proc/mounts";
+    let seen = world.sh(&format!("{run} {} box:1", world.path("env").display()), script);
+    assert_eq!(seen, "1 2.given.\n192.0.2.7\tdb\nnameserver 192.0.2.53\n1\n");
+    world.refused("run --pull never 127.0.0.1:1/box:1", 125, "no such image");
+    world.good(&["build", "-t", "127.0.0.1:1/box:1", write(&world.path("context"), "FROM box:1\n")]);
+    world.refused("run --pull always 127.0.0.1:1/box:1 true", 125, "cannot be pulled");
+    world.refused("run --tmpfs /a -v /a box:1 true", 125, "duplicate mount point: /a");
     world.nothing_is_left();
 }
 

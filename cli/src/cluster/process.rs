@@ -26,7 +26,7 @@ fn parse_state(stat: &str) -> Option<char> {
 }
 
 /// `Spec:` random(4): another text after each boot. Ids and start times begin anew then, so they are worth nothing without it.
-fn boot_id() -> String {
+pub fn boot_id() -> String {
     std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default().trim().to_owned()
 }
 

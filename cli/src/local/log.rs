@@ -1,7 +1,7 @@
 //! A container's log, read as it grows. Each line is `TIME STREAM TAG TEXT` (`Spec:` CRI logging); tag `P` means that the line goes on.
 
 use std::fs::File;
-use std::io::Read as _;
+use std::io::{Read as _, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
@@ -33,6 +33,19 @@ impl Piece {
         }
         self.text
     }
+
+    /// Writes it where the container wrote it.
+    ///
+    /// # Errors
+    /// When nobody reads it any more.
+    pub fn show(self) -> std::io::Result<()> {
+        if self.error {
+            return std::io::stderr().write_all(&self.bytes());
+        }
+        let mut out = std::io::stdout().lock();
+        out.write_all(&self.bytes())?;
+        out.flush()
+    }
 }
 
 /// Reads on from where it stopped, also over the log's rotation.
@@ -52,6 +65,16 @@ impl LogReader {
             }
         }
         reader
+    }
+
+    /// From now on. The file is made and held at once, so that what comes is read even if the container is removed before.
+    ///
+    /// # Errors
+    /// When it cannot be opened.
+    pub fn from_now(path: &Path) -> std::io::Result<Self> {
+        let mut file = File::options().read(true).append(true).create(true).open(path)?;
+        file.seek(SeekFrom::End(0))?;
+        Ok(Self { path: path.to_owned(), file: Some(file), rest: Vec::new() })
     }
 
     /// What came since the last call; unfinished lines wait.
@@ -111,7 +134,6 @@ pub fn tail(pieces: Vec<Piece>, count: usize) -> Vec<Piece> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::io::Write as _;
 
     fn texts(pieces: Vec<Piece>) -> Vec<String> {
         pieces.into_iter().map(|piece| String::from_utf8(piece.bytes()).expect("text")).collect()

@@ -1,9 +1,21 @@
-//! Containers without a cluster: those of `run`, and those in which a build's RUN steps happen.
+//! Containers without a cluster: those of `run`, and those in which a build's RUN steps happen. Begin at [`engine`].
 
 pub mod builder;
+pub mod copy;
 pub mod engine;
+pub mod env_file;
+pub mod etc_files;
+pub mod filter;
+pub mod foreground;
+pub mod keeper;
+pub mod launch;
 pub mod log;
+pub mod mounts;
 pub mod names;
 pub mod network;
 pub mod options;
+pub mod record;
+pub mod restart;
 pub mod streams;
+pub mod view;
+pub mod volumes;

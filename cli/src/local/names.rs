@@ -2,8 +2,6 @@
 //! name servers say at that time: the command that shows the container, or a keeper of one in the background.
 
 use std::os::fd::AsFd as _;
-use std::path::Path;
-use std::process::{Command, Stdio};
 
 use anyhow::Context as _;
 use trierarch_network::dns::relay::{Relay, Sockets};
@@ -27,7 +25,7 @@ impl Answering {
         Ok(Self { _relay: relay.context("cannot answer a container's questions for names")?, _tasks: tasks })
     }
 
-    /// Begins with the sockets that [`leave_keeper`] gave to this process.
+    /// Begins with the sockets that [`super::keeper::leave`] gave to this process.
     ///
     /// # Errors
     /// When they are none.
@@ -35,30 +33,4 @@ impl Answering {
         let sockets = [std::io::stdin().as_fd().try_clone_to_owned()?, std::io::stdout().as_fd().try_clone_to_owned()?];
         Self::start(Sockets::from_descriptors(sockets).context("these are no sockets")?)
     }
-}
-
-/// Leaves a process behind that answers the questions of a container in the background, and removes it when it has ended if it is `ephemeral`. Says
-/// which process.
-///
-/// # Errors
-/// When it cannot be started.
-pub fn leave_keeper(data_dir: &Path, id: &str, sockets: Option<Sockets>, ephemeral: bool) -> anyhow::Result<u32> {
-    let mut command = Command::new(std::env::current_exe()?);
-    // it is in nobody's way when the disk that this command was called on is to go
-    command
-        .current_dir("/")
-        .arg("run-keeper")
-        .arg("--data-dir")
-        .arg(data_dir)
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::null());
-    if ephemeral {
-        command.arg("--rm");
-    }
-    if let Some(sockets) = sockets {
-        let [tcp, udp] = sockets.into_descriptors();
-        command.arg("--names").stdin(tcp).stdout(udp);
-    }
-    Ok(command.arg(id).spawn().context("cannot watch the container")?.id())
 }

@@ -109,6 +109,11 @@ impl Held {
     }
 }
 
+/// This machine, as a container with this address reaches it.
+pub fn gateway_of(address: Ipv4Addr) -> Ipv4Addr {
+    Ipv4Addr::from((u32::from(address) & (u32::MAX << (32 - PREFIX_LENGTH))) + 1)
+}
+
 fn link(id: &str) -> String {
     format!("tri-r-{}", &id[..id.len().min(8)])
 }

@@ -1,47 +1,17 @@
 //! What a user may say about a container, and what that means for the runtime. Decisions only.
 
 use std::net::Ipv4Addr;
-use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use trierarch_network::dns::relay::CONTAINER;
-use trierarch_network::{HostPort, Protocol, resolv};
+use serde::{Deserialize, Serialize};
+use trierarch_network::{HostPort, Protocol};
 use trierarch_runtime::ContainerSpec;
-use trierarch_runtime::spec::{Capabilities, Mount, Resources, RootfsSpec, Seccomp, User};
+use trierarch_runtime::spec::{Capabilities, Resources, RootfsSpec, Seccomp, User};
 
 /// CFS period in microseconds (`Spec:` kernel "CFS Bandwidth Control").
 const PERIOD_US: u64 = 100_000;
 /// Where programs are looked for, if neither image nor user says it.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-
-/// `-v SOURCE:DESTINATION[:ro]`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Volume {
-    /// On this machine.
-    pub source: PathBuf,
-    /// In the container.
-    pub destination: PathBuf,
-    /// Whether the container may not write.
-    pub read_only: bool,
-}
-
-impl FromStr for Volume {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        let wrong = || format!("{text:?}: write SOURCE:DESTINATION or SOURCE:DESTINATION:ro");
-        let parts: Vec<&str> = text.split(':').collect();
-        let (source, destination, read_only) = match parts[..] {
-            [source, destination] | [source, destination, "rw"] => (source, destination, false),
-            [source, destination, "ro"] => (source, destination, true),
-            _ => return Err(wrong()),
-        };
-        if source.is_empty() || !destination.starts_with('/') {
-            return Err(wrong());
-        }
-        Ok(Self { source: source.into(), destination: destination.into(), read_only })
-    }
-}
 
 /// `-p [ADDRESS:]PORT:CONTAINER_PORT[/udp]`.
 ///
@@ -100,11 +70,23 @@ pub fn variable(text: &str) -> Result<String, String> {
     }
 }
 
+/// `KEY=VALUE`, or `KEY` for an empty value.
+///
+/// # Errors
+/// A text for the user.
+pub fn label(text: &str) -> Result<(String, String), String> {
+    match text.split_once('=').unwrap_or((text, "")) {
+        ("", _) => Err(format!("{text:?}: write KEY=VALUE")),
+        (key, value) => Ok((key.to_owned(), value.to_owned())),
+    }
+}
+
 /// How a container reaches others.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 pub enum Network {
     /// An address of its own behind this machine's; ports can be published.
     #[default]
+    #[value(alias = "bridge")]
     Private,
     /// This machine's network.
     Host,
@@ -121,14 +103,14 @@ pub struct Wish {
     pub command: Vec<String>,
     /// `NAME=VALUE`; an empty one is a variable that is not set here.
     pub env: Vec<String>,
-    /// Directories and files of this machine.
-    pub volumes: Vec<Volume>,
     /// Instead of the image's.
     pub workdir: Option<String>,
     /// Gives it a terminal.
     pub tty: bool,
     /// Keeps standard input open.
     pub interactive: bool,
+    /// Runs it below a first process that reaps and passes signals on.
+    pub init: bool,
     /// Refuses writes outside of volumes.
     pub read_only: bool,
     /// Everything that root may do here.
@@ -158,6 +140,8 @@ pub struct ImageDefaults {
     pub workdir: String,
     /// `StopSignal`.
     pub stop_signal: Option<String>,
+    /// `Volumes`.
+    pub volumes: Vec<String>,
 }
 
 impl ImageDefaults {
@@ -170,6 +154,7 @@ impl ImageDefaults {
             env: config.env().clone().unwrap_or_default(),
             workdir: config.working_dir().clone().unwrap_or_default(),
             stop_signal: config.stop_signal().clone(),
+            volumes: config.volumes().clone().unwrap_or_default(),
         }
     }
 }
@@ -186,6 +171,14 @@ pub fn signal_number(text: &str) -> Option<i32> {
     let upper = text.to_ascii_uppercase();
     let name = if upper.starts_with("SIG") { upper } else { format!("SIG{upper}") };
     nix::sys::signal::Signal::from_str(&name).ok().map(|signal| signal as i32)
+}
+
+/// A signal on the command line.
+///
+/// # Errors
+/// A text for the user.
+pub fn signal(text: &str) -> Result<i32, String> {
+    signal_number(text).ok_or_else(|| format!("{text:?} is no signal"))
 }
 
 /// The container, ready for the runtime, but for what belongs to its place on disk.
@@ -212,13 +205,8 @@ pub fn plan(wish: &Wish, image: &ImageDefaults, rootfs: RootfsSpec, user: User) 
     if wish.tty && !has(&env, "TERM") {
         env.push("TERM=xterm".to_owned());
     }
-    let mounts = wish.volumes.iter().map(|volume| match volume.read_only {
-        true => Mount::bind_read_only(&volume.source, &volume.destination),
-        false => Mount::bind(&volume.source, &volume.destination),
-    });
     Ok(ContainerSpec {
         rootfs: RootfsSpec { read_only: wish.read_only, ..rootfs },
-        mounts: mounts.collect(),
         args,
         env,
         cwd: wish.workdir.clone().unwrap_or_else(|| image.workdir.clone()),
@@ -235,21 +223,10 @@ pub fn plan(wish: &Wish, image: &ImageDefaults, rootfs: RootfsSpec, user: User) 
         },
         tty: wish.tty,
         stdin: wish.interactive,
-        stdin_once: wish.interactive,
+        init: wish.init,
         stop_signal: image.stop_signal.as_deref().and_then(signal_number),
         ..ContainerSpec::default()
     })
-}
-
-/// `/etc/hosts` of a container with an address of its own.
-pub fn hosts(hostname: &str, address: Option<Ipv4Addr>) -> String {
-    let own = address.map_or_else(String::new, |address| format!("{address}\t{hostname}\n"));
-    format!("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n{own}")
-}
-
-/// `/etc/resolv.conf` of a container with a network of its own: it asks where [`super::names`] hears it, and searches as this machine does.
-pub fn resolv_conf(machine: &str) -> String {
-    resolv::render(&resolv::for_hosts(&resolv::parse(machine), CONTAINER.into()))
 }
 
 /// Whether a name may be given to a container.
@@ -257,6 +234,14 @@ pub fn name_fits(name: &str) -> bool {
     (1..=63).contains(&name.len())
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())
         && name.bytes().all(|b| b.is_ascii_alphanumeric() || b"_.-".contains(&b))
+}
+
+/// `shop-3fa2` for an image `registry/team/shop:1`.
+pub fn made_up_name(image: &str, id: &str) -> String {
+    let last = image.rsplit('/').next().unwrap_or_default();
+    let plain: String = last.split([':', '@']).next().unwrap_or_default().chars().take(50).collect();
+    let plain = if name_fits(&plain) { plain } else { "container".to_owned() };
+    format!("{plain}-{}", &id[..4])
 }
 
 /// The one of `(id, name)` that `text` means: a name, an id, or the beginning of one id.
@@ -275,18 +260,6 @@ pub fn find<'a>(containers: &'a [(String, String)], text: &str) -> Result<&'a st
     }
 }
 
-/// A source path made absolute; what is not there is said before anything is made.
-///
-/// # Errors
-/// A text for the user.
-pub fn existing(volume: Volume, here: &Path) -> Result<Volume, String> {
-    let source = here.join(&volume.source);
-    match source.exists() {
-        true => Ok(Volume { source, ..volume }),
-        false => Err(format!("cannot mount {}: no such file or directory", source.display())),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -298,6 +271,7 @@ mod tests {
             env: vec!["A=image".to_owned(), "B=image".to_owned()],
             workdir: "/srv".to_owned(),
             stop_signal: Some("SIGQUIT".to_owned()),
+            volumes: Vec::new(),
         }
     }
 
@@ -337,17 +311,12 @@ mod tests {
     }
 
     #[test]
-    fn ports_volumes_and_amounts_read_as_people_write_them() {
+    fn ports_and_amounts_read_as_people_write_them() {
         let port = |text: &str| published(text).map(|port| show_port(&port));
         assert_eq!(port("8080:80").as_deref(), Ok("0.0.0.0:8080->80/tcp"));
         assert_eq!(port("127.0.0.1:53:5353/udp").as_deref(), Ok("127.0.0.1:53->5353/udp"));
         for bad in ["80", "0:80", "a:80", "80:80/sctp", "1.2.3:80:80", "70000:80", "1:2:3:4"] {
             assert!(published(bad).is_err(), "{bad}");
-        }
-        let volume: Volume = "/srv:/data:ro".parse().expect("a volume");
-        assert_eq!((volume.source.to_str(), volume.destination.to_str(), volume.read_only), (Some("/srv"), Some("/data"), true));
-        for bad in ["/srv", "/srv:data", ":/data", "/srv:/data:rx"] {
-            assert!(bad.parse::<Volume>().is_err(), "{bad}");
         }
         assert_eq!((memory("64m"), memory("1g"), memory("64Mi"), memory("100")), (Ok(64 << 20), Ok(1 << 30), Ok(64 << 20), Ok(100)));
         assert!(memory("m").is_err() && memory("lots").is_err());
@@ -368,14 +337,19 @@ mod tests {
     }
 
     #[test]
-    fn a_container_asks_this_machine_for_names() {
-        let machine = "search corp.example .\nnameserver 127.0.0.53\nnameserver 10.0.0.1\noptions edns0 trust-ad\n";
-        assert_eq!(resolv_conf(machine), "search corp.example\nnameserver 127.0.0.11\noptions edns0\n");
-        assert!(hosts("web", Some(Ipv4Addr::new(10, 89, 0, 2))).ends_with("10.89.0.2\tweb\n"));
+    fn names_are_plain() {
+        assert!(name_fits("web-1.a_b") && !name_fits("") && !name_fits("-a") && !name_fits("a/b") && !name_fits(&"a".repeat(64)));
     }
 
     #[test]
-    fn names_are_plain() {
-        assert!(name_fits("web-1.a_b") && !name_fits("") && !name_fits("-a") && !name_fits("a/b") && !name_fits(&"a".repeat(64)));
+    fn a_made_up_name_tells_the_image() {
+        for (image, expected) in [
+            ("shop:1", "shop-3fa2"),
+            ("registry.k8s.io/e2e/agnhost:2.5", "agnhost-3fa2"),
+            ("x@sha256:00", "x-3fa2"),
+            ("_", "container-3fa2"),
+        ] {
+            assert_eq!(made_up_name(image, "3fa2beef0000"), expected);
+        }
     }
 }

@@ -1,8 +1,10 @@
 //! A process' streams joined to this terminal: raw mode, copying, sizes, signals.
 
 use std::fs::File;
-use std::io::{IsTerminal as _, Read, Write};
+use std::io::{BufRead as _, BufReader, IsTerminal as _, Read, Write};
 use std::os::fd::OwnedFd;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use nix::sys::termios::{SetArg, Termios, cfmakeraw, tcgetattr, tcsetattr};
@@ -63,6 +65,45 @@ pub fn copy(from: impl Read + Send + 'static, to: impl Write + Send + 'static) -
     std::thread::Builder::new().name("stream".to_owned()).spawn(work)
 }
 
+/// What is typed, up to the keys that leave a container running: Ctrl-P, then Ctrl-Q.
+pub struct UntilDetach<R> {
+    keys: BufReader<R>,
+    /// A Ctrl-P waits for the next key.
+    holding: bool,
+    detached: Arc<AtomicBool>,
+}
+
+impl<R: Read> UntilDetach<R> {
+    /// `detached` is set when the keys have come.
+    pub fn new(keys: R, detached: Arc<AtomicBool>) -> Self {
+        Self { keys: BufReader::new(keys), holding: false, detached }
+    }
+}
+
+impl<R: Read> Read for UntilDetach<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> std::io::Result<usize> {
+        const CTRL_P: u8 = 0x10;
+        const CTRL_Q: u8 = 0x11;
+        while !self.detached.load(Ordering::Relaxed) {
+            let typed = self.keys.fill_buf()?;
+            match (std::mem::take(&mut self.holding), typed.first()) {
+                (true, Some(&CTRL_Q)) => self.detached.store(true, Ordering::Relaxed),
+                (true, _) => return (&[CTRL_P][..]).read(buffer),
+                (false, Some(&CTRL_P)) => {
+                    self.holding = true;
+                    self.keys.consume(1);
+                }
+                (false, _) => {
+                    let count = typed.split(|key| *key == CTRL_P).next().unwrap_or_default().read(buffer)?;
+                    self.keys.consume(count);
+                    return Ok(count);
+                }
+            }
+        }
+        Ok(0)
+    }
+}
+
 /// A descriptor as a file.
 pub fn file(descriptor: OwnedFd) -> File {
     File::from(descriptor)
@@ -105,4 +146,20 @@ pub fn watch(runtime: &tokio::runtime::Runtime, on: impl Fn(Happening) + Send + 
         }
     });
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_ctrl_p_then_ctrl_q_detaches() {
+        for (typed, passed, detaches) in
+            [("ls\x10\x11rest", "ls", true), ("\x10\x10\x11", "\x10", true), ("a\x10b\x11", "a\x10b\x11", false), ("a\x10", "a\x10", false)]
+        {
+            let (detached, mut text) = (Arc::new(AtomicBool::new(false)), String::new());
+            UntilDetach::new(typed.as_bytes(), Arc::clone(&detached)).read_to_string(&mut text).unwrap();
+            assert_eq!((text.as_str(), detached.load(Ordering::Relaxed)), (passed, detaches), "{typed:?}");
+        }
+    }
 }

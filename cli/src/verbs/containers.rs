@@ -4,33 +4,41 @@ use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use anyhow::bail;
-use trierarch_runtime::{ContainerState, ContainerStatus};
 
 use crate::kubectl::terminal::escaped;
-use crate::local::engine::{self, Engine, Listed};
+use crate::local::engine::{Container, Engine};
+use crate::local::filter::{self, Filter};
+use crate::local::foreground::POLL;
 use crate::local::log::{self, LogReader};
 use crate::local::options;
 
-/// How long new output may wait to be shown.
-const POLL: Duration = Duration::from_millis(50);
+/// The argument that all verbs about containers have.
+#[derive(clap::Args, Debug)]
+pub struct Place {
+    /// Where containers are kept
+    #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
+    pub data_dir: PathBuf,
+}
 
 /// Arguments of `ps`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Pods of a cluster are seen with kubectl get pods.")]
 pub struct PsArgs {
-    /// Where containers are kept
-    #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
-    pub data_dir: PathBuf,
+    #[command(flatten)]
+    pub place: Place,
     /// Those that have ended too
     #[arg(short, long)]
     pub all: bool,
     /// Ids only
     #[arg(short, long)]
     pub quiet: bool,
+    /// Only those with label=KEY[=VALUE], name=PART, status=running|restarting|exited|created or volume=NAME (may be given several times)
+    #[arg(short, long, value_parser = |text: &str| filter::parse(text, &["label", "name", "status", "volume"]))]
+    pub filter: Vec<Filter>,
 }
 
 #[expect(clippy::disallowed_methods, reason = "the shell of a command: it tells its user how long things have been")]
-fn now() -> SystemTime {
+pub fn now() -> SystemTime {
     SystemTime::now()
 }
 
@@ -39,49 +47,62 @@ fn now() -> SystemTime {
 /// # Errors
 /// Without root's rights.
 pub fn ps(args: &PsArgs) -> anyhow::Result<()> {
-    let engine = Engine::open(&std::path::absolute(&args.data_dir)?)?;
-    let mut listed = engine.list();
-    listed.retain(|container| args.all || container.status.state == ContainerState::Running);
+    let mut listed = Engine::open(&args.place.data_dir)?.list();
+    let all = args.all || args.filter.iter().any(|(key, _)| key == "status");
+    listed.retain(|container| {
+        let holds = |key: &str, value: &str| match key {
+            "name" => container.name().contains(value),
+            "status" => container.state() == value,
+            _ => container.record.volumes.values().any(|name| name == value),
+        };
+        (all || container.run.is_some() || container.is_restarting()) && filter::passes(&args.filter, &container.record.labels, holds)
+    });
     if args.quiet {
-        listed.iter().for_each(|container| println!("{}", container.status.id));
+        listed.iter().for_each(|container| println!("{}", container.id()));
         return Ok(());
     }
     let now = now();
-    let head = ["CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAME"].map(str::to_owned);
-    let rows: Vec<[String; 7]> = std::iter::once(head).chain(listed.iter().map(|container| row(container, now))).collect();
+    let head = ["CONTAINER ID", "IMAGE", "COMMAND", "CREATED", "STATUS", "PORTS", "NAME"];
+    print_table(head, listed.iter().map(|container| row(container, now)).collect());
+    Ok(())
+}
+
+/// Prints rows below their head, in columns.
+pub fn print_table<const COLUMNS: usize>(head: [&str; COLUMNS], mut rows: Vec<[String; COLUMNS]>) {
+    rows.insert(0, head.map(str::to_owned));
     let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max().unwrap_or(0);
-    let widths: Vec<usize> = (0..7).map(width).collect();
+    let widths: Vec<usize> = (0..COLUMNS).map(width).collect();
     for row in &rows {
         let cells: Vec<String> = row.iter().zip(&widths).map(|(cell, width)| format!("{cell:width$}")).collect();
         println!("{}", cells.join("   ").trim_end());
     }
-    Ok(())
 }
 
-fn row(container: &Listed, now: SystemTime) -> [String; 7] {
-    let status = &container.status;
+fn row(container: &Container, now: SystemTime) -> [String; 7] {
+    let record = &container.record;
     // an image says what runs, and it may say anything
-    let command = escaped(&status.spec.args.join(" ").replace('\n', " ")).into_owned();
+    let command = escaped(&record.spec.args.join(" ").replace('\n', " ")).into_owned();
     let short = if command.chars().count() > 24 { format!("{}...", command.chars().take(21).collect::<String>()) } else { command };
     [
-        status.id.clone(),
-        container.image.clone(),
+        container.id().to_owned(),
+        record.image.clone(),
         short,
-        format!("{} ago", age(now, status.created_at)),
-        state(status, now),
-        container.ports.clone(),
-        container.name.clone(),
+        format!("{} ago", age(now, record.created_at.unwrap_or(now))),
+        state(container, now),
+        record.ports.iter().map(options::show_port).collect::<Vec<_>>().join(", "),
+        container.name().to_owned(),
     ]
 }
 
-fn state(status: &ContainerStatus, now: SystemTime) -> String {
-    match (status.state, status.exit, status.started_at) {
-        (ContainerState::Exited, Some(exit), _) => {
-            let why = if exit.oom_killed { ", out of memory" } else { "" };
-            format!("Exited ({}{why}) {} ago", exit.code, age(now, exit.finished_at))
+fn state(container: &Container, now: SystemTime) -> String {
+    match (&container.run, container.record.ended) {
+        (Some(run), _) => format!("Up {}", age(now, run.started_at.unwrap_or(now))),
+        (None, Some(ended)) => {
+            let word = if container.is_restarting() { "Restarting" } else { "Exited" };
+            let why = if ended.oom_killed { ", out of memory" } else { "" };
+            format!("{word} ({}{why}) {} ago", ended.code, age(now, ended.finished_at))
         }
-        (ContainerState::Running, _, Some(started)) => format!("Up {}", age(now, started)),
-        (state, ..) => format!("{state:?}"),
+        (None, None) => "Created".to_owned(),
     }
 }
 
@@ -100,9 +121,8 @@ fn age(now: SystemTime, then: SystemTime) -> String {
 /// Arguments of `logs`.
 #[derive(clap::Args, Debug)]
 pub struct LogsArgs {
-    /// Where containers are kept
-    #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
-    pub data_dir: PathBuf,
+    #[command(flatten)]
+    pub place: Place,
     /// Go on until the container ends
     #[arg(short, long)]
     pub follow: bool,
@@ -121,16 +141,16 @@ pub struct LogsArgs {
 /// # Errors
 /// When there is no such container.
 pub fn logs(args: &LogsArgs) -> anyhow::Result<()> {
-    let engine = Engine::open(&std::path::absolute(&args.data_dir)?)?;
-    let id = engine.find(&args.container)?.status.id;
-    let mut reader = LogReader::open(&engine.log_path(&id));
+    let engine = Engine::open(&args.place.data_dir)?;
+    let container = engine.find(&args.container)?;
+    let mut reader = LogReader::open(&engine.log_path(container.id()));
     let mut begins = true;
     let mut show = |piece: log::Piece| -> std::io::Result<()> {
         let full = piece.full;
         let time = if args.timestamps && begins { format!("{} ", piece.time).into_bytes() } else { Vec::new() };
         begins = full;
         let text = [time, piece.text.clone()].concat();
-        engine::show(log::Piece { text, ..piece })
+        log::Piece { text, ..piece }.show()
     };
     let first = reader.fresh();
     for piece in args.tail.map_or_else(|| first.clone(), |count| log::tail(first.clone(), count)) {
@@ -138,7 +158,7 @@ pub fn logs(args: &LogsArgs) -> anyhow::Result<()> {
     }
     let mut ended = !args.follow;
     while !ended {
-        ended = engine.ended_within(&id, POLL)?;
+        ended = container.wait(Some(POLL))?.is_some();
         for piece in reader.fresh() {
             show(piece)?;
         }
@@ -157,17 +177,13 @@ pub struct StopArgs {
     #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
     pub data_dir: PathBuf,
     /// Seconds between the first signal and SIGKILL
-    #[arg(short, long, default_value_t = 10)]
+    #[arg(short, long, alias = "timeout", default_value_t = 10)]
     pub time: u64,
     /// First signal [default: the image's, else SIGTERM]
-    #[arg(short, long, value_parser = signal, requires = "containers")]
+    #[arg(short, long, value_parser = options::signal, requires = "containers")]
     pub signal: Option<i32>,
     /// Containers of run: names, ids, or beginnings of ids [default: the cluster]
     pub containers: Vec<String>,
-}
-
-fn signal(text: &str) -> Result<i32, String> {
-    options::signal_number(text).ok_or_else(|| format!("{text:?} is no signal"))
 }
 
 /// Ends containers, or the cluster if none is named.
@@ -178,22 +194,22 @@ pub fn stop(args: &StopArgs) -> anyhow::Result<()> {
     if args.containers.is_empty() {
         return super::stop::run(&args.data_dir, args.time);
     }
-    let engine = Engine::open(&std::path::absolute(&args.data_dir)?)?;
-    each(&args.containers, |name| {
-        let container = engine.find(name)?;
-        engine.stop(&container.status.id, args.signal, Duration::from_secs(args.time))
-    })
+    let how = (args.signal, Duration::from_secs(args.time));
+    let mut stopped = Engine::open(&args.data_dir)?.stop(&args.containers, how, false)?.into_iter();
+    each(&args.containers, |_| stopped.next().unwrap_or(Ok(())))
 }
 
 /// Arguments of `rm`.
 #[derive(clap::Args, Debug)]
 pub struct RmArgs {
-    /// Where containers are kept
-    #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
-    pub data_dir: PathBuf,
-    /// End those that run
+    #[command(flatten)]
+    pub place: Place,
+    /// End those that run; one that is not there is no error
     #[arg(short, long)]
     pub force: bool,
+    /// Remove their volumes with made-up names too
+    #[arg(short, long)]
+    pub volumes: bool,
     /// The containers: names, ids, or beginnings of ids
     #[arg(required = true)]
     pub containers: Vec<String>,
@@ -204,25 +220,32 @@ pub struct RmArgs {
 /// # Errors
 /// When there is no such container, or it runs; the others are removed nevertheless.
 pub fn rm(args: &RmArgs) -> anyhow::Result<()> {
-    let engine = Engine::open(&std::path::absolute(&args.data_dir)?)?;
-    each(&args.containers, |name| {
+    let (engine, lock) = Engine::open_locked(&args.place.data_dir)?;
+    let is_there = |name: &&String| engine.list().iter().any(|container| container.name() == *name || container.id().starts_with(*name));
+    let names: Vec<String> = args.containers.iter().filter(|name| !args.force || is_there(name)).cloned().collect();
+    each(&names, |name| {
         let container = engine.find(name)?;
-        if container.status.state == ContainerState::Running && !args.force {
+        if (container.run.is_some() || container.is_restarting()) && !args.force {
             bail!("container {name} runs: end it with trierarch stop, or remove it with --force");
         }
-        engine.remove(&container.status.id)
+        engine.remove(&lock, container.id(), args.volumes)
     })
 }
 
-/// Does it for each, says for which it worked, and fails in the end if it did not for all.
-fn each(names: &[String], act: impl Fn(&str) -> anyhow::Result<()>) -> anyhow::Result<()> {
-    let mut problems = Vec::new();
-    for name in names {
-        match act(name) {
-            Ok(()) => println!("{name}"),
-            Err(error) => problems.push(format!("{error:#}")),
-        }
-    }
+/// Does it for each and says for which it worked.
+///
+/// # Errors
+/// In the end, if it did not for all.
+pub fn each(names: &[String], mut act: impl FnMut(&str) -> anyhow::Result<()>) -> anyhow::Result<()> {
+    all_or_problems(names.iter().map(|name| act(name).map(|()| println!("{name}"))))
+}
+
+/// Goes through all outcomes.
+///
+/// # Errors
+/// Each of theirs, a line each.
+pub fn all_or_problems(outcomes: impl Iterator<Item = anyhow::Result<()>>) -> anyhow::Result<()> {
+    let problems: Vec<String> = outcomes.filter_map(Result::err).map(|error| format!("{error:#}")).collect();
     if problems.is_empty() { Ok(()) } else { bail!(problems.join("\nerror: ")) }
 }
 

@@ -1,12 +1,16 @@
 //! The verbs, one file each.
 
 pub mod agent;
+pub mod attach;
 pub mod containers;
+pub mod cp;
 pub mod demo;
 pub mod down;
 pub mod health;
 pub mod image;
+pub mod inspect;
 pub mod join_token;
+pub mod kill;
 pub mod kubeconfig;
 pub mod leave;
 pub mod login;
@@ -14,12 +18,17 @@ pub mod machines;
 pub mod node;
 pub mod node_init;
 pub mod raft;
+pub mod restart;
 pub mod run;
 pub mod server;
+pub mod start;
+pub mod stats;
 pub mod stop;
 pub mod supervise;
 pub mod support;
 pub mod up;
+pub mod volume;
+pub mod wait;
 
 /// The end of a command that is neither success nor an ordinary failure.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]

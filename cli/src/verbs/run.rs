@@ -2,19 +2,31 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 use trierarch_images::{Image, Reference};
 use trierarch_network::HostPort;
 
 use super::Exit;
-use crate::local::engine::{Created, Creation, Engine};
-use crate::local::names::Answering;
-use crate::local::options::{self, Network, Volume, Wish};
-use crate::local::streams;
+use crate::local::engine::Engine;
+use crate::local::etc_files::NameOptions;
+use crate::local::launch::{Creation, Started, Starter};
+use crate::local::mounts::{self, Wanted};
+use crate::local::options::{self, Network, Wish};
+use crate::local::record::Record;
+use crate::local::restart::Policy;
+use crate::local::{env_file, keeper, streams};
 use crate::quantity;
 
 /// What the command says when the container never began, as container tools do.
-const NOT_RUN: u8 = 125;
+pub const NOT_RUN: u8 = 125;
+
+/// When the image is fetched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Pull {
+    Always,
+    Missing,
+    Never,
+}
 
 /// Arguments of `run`.
 #[derive(clap::Args, Debug)]
@@ -23,6 +35,7 @@ Examples:
   trierarch run --rm -it shop:1 sh              a shell in a fresh container, removed when the shell ends
   trierarch run -d --name web -p 8080:8080 shop:1
                                                 in the background; see it with ps, logs, exec; end it with stop and rm
+  trierarch run -d --restart unless-stopped -v data:/data --env-file app.env shop:1
   trierarch run --rm -v $PWD:/src:ro --memory 64m --cpus 0.5 shop:1 ls /src
 
 Signals reach the program in the container; the third one kills it. The exit code is the program's: 125 when the container could not be
@@ -49,14 +62,37 @@ pub struct Args {
     /// A variable, NAME=VALUE, or NAME to pass on (may be given several times)
     #[arg(short, long, value_parser = options::variable)]
     pub env: Vec<String>,
-    /// Mount a directory or file, SOURCE:DESTINATION[:ro] (may be given several times)
-    #[arg(short, long)]
-    pub volume: Vec<Volume>,
+    /// A file with a variable on each line (may be given several times)
+    #[arg(long)]
+    pub env_file: Vec<PathBuf>,
+    /// Mount a path or a volume, PATH:DESTINATION[:ro], NAME:DESTINATION[:ro], or DESTINATION for a new volume (may be given several times)
+    #[arg(short, long, value_parser = mounts::volume)]
+    pub volume: Vec<Wanted>,
+    /// The same in full: type=volume|bind|tmpfs,source=SOURCE,target=DESTINATION[,readonly] (may be given several times)
+    #[arg(long, value_parser = mounts::mount)]
+    pub mount: Vec<Wanted>,
+    /// A directory in memory, DESTINATION[:size=64m,mode=1777,exec] (may be given several times)
+    #[arg(long, value_parser = mounts::tmpfs)]
+    pub tmpfs: Vec<Wanted>,
+    /// What follows its end: no, always, unless-stopped, on-failure or on-failure:TIMES
+    #[arg(long, default_value = "no")]
+    pub restart: Policy,
+    /// Run the program below a small first process that reaps orphans and passes signals on
+    #[arg(long)]
+    pub init: bool,
+    /// When the image is fetched
+    #[arg(long, value_enum, default_value = "missing")]
+    pub pull: Pull,
+    /// A note for ps --filter and inspect, KEY=VALUE (may be given several times)
+    #[arg(short, long, value_parser = options::label)]
+    pub label: Vec<(String, String)>,
+    #[command(flatten)]
+    pub names: NameOptions,
     /// Make a port of this machine lead to one of the container, [ADDRESS:]PORT:CONTAINER_PORT[/udp] (may be given several times)
     #[arg(short, long, value_parser = options::published)]
     pub publish: Vec<HostPort>,
     /// How it reaches others
-    #[arg(long, value_enum, default_value = "private")]
+    #[arg(long, alias = "net", value_enum, default_value = "private")]
     pub network: Network,
     /// Program instead of the image's entry point
     #[arg(long)]
@@ -91,7 +127,7 @@ pub struct Args {
     /// Everything that root may do on this machine
     #[arg(long)]
     pub privileged: bool,
-    /// The image; it is pulled if it is not here
+    /// The image
     pub image: String,
     /// Arguments of the entry point, instead of the image's
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -103,85 +139,103 @@ pub struct Args {
 /// # Errors
 /// [`Exit`] with the program's exit code, or why the container could not be made.
 pub fn run(args: Args) -> anyhow::Result<()> {
-    let (detach, ephemeral, tty) = (args.detach, args.rm, args.tty);
+    let (detach, stdin) = (args.detach, args.interactive);
+    let (mut engine, started) = begin(args).map_err(|error| {
+        let start = error.downcast_ref::<trierarch_runtime::Error>().and_then(trierarch_runtime::Error::start_error);
+        let code = start.and_then(|start| u8::try_from(start.exit_code()).ok()).filter(|code| matches!(code, 126 | 127));
+        Exit::saying(code.unwrap_or(NOT_RUN), &error)
+    })?;
+    if detach {
+        println!("{}", started.container.id());
+        return Ok(());
+    }
+    Exit::with(engine.stay_with(started, stdin)?)
+}
+
+fn begin(args: Args) -> anyhow::Result<(Engine, Started)> {
+    if args.rm && args.restart != Policy::No {
+        bail!("--rm removes what --restart would start again: choose one");
+    }
+    if !args.detach {
+        streams::check_terminal(args.tty, args.interactive)?;
+    }
+    let env = env_file::with(&args.env_file, &args.env)?;
     let data_dir = std::path::absolute(&args.data_dir)?;
-    let begun = || -> anyhow::Result<(Engine, Created)> {
-        if !detach {
-            streams::check_terminal(tty, args.interactive)?;
-        }
-        crate::data_dir::ready(&data_dir)?;
-        let engine = Engine::open(&data_dir)?;
-        let here = std::env::current_dir().context("cannot find the working directory")?;
-        let volumes = args.volume.iter().map(|volume| options::existing(volume.clone(), &here));
-        let wish = Wish {
-            entrypoint: args.entrypoint.clone(),
-            command: args.command.clone(),
-            env: args.env.clone(),
-            volumes: volumes.collect::<Result<_, _>>().map_err(anyhow::Error::msg)?,
-            workdir: args.workdir.clone(),
-            tty,
+    crate::data_dir::ready(&data_dir)?;
+    let mut engine = Engine::open(&data_dir)?;
+    let image = image(&engine, &data_dir, &args.image, args.pull)?;
+    let starter = if args.detach { Starter::Background } else { Starter::Foreground { stdin: args.interactive } };
+    let lock = engine.lock()?;
+    let record = engine.create(&lock, creation(args, env, &image), &image)?;
+    let id = record.spec.id.clone();
+    match engine.start(&lock, record, starter) {
+        Ok(started) => Ok((engine, started)),
+        // a program that never ran leaves nothing worth looking at
+        Err(error) => engine.remove(&lock, &id, true).and(Err(error)),
+    }
+}
+
+fn creation(args: Args, env: Vec<String>, image: &Image) -> Creation {
+    let of_image = image.config.config().as_ref().and_then(|config| config.labels().clone()).unwrap_or_default();
+    Creation {
+        name: args.name,
+        wish: Wish {
+            entrypoint: args.entrypoint,
+            command: args.command,
+            env,
+            workdir: args.workdir,
+            tty: args.tty,
             interactive: args.interactive,
+            init: args.init,
             read_only: args.read_only,
             privileged: args.privileged,
-            cap_add: args.cap_add.clone(),
-            cap_drop: args.cap_drop.clone(),
+            cap_add: args.cap_add,
+            cap_drop: args.cap_drop,
             memory_bytes: args.memory,
             cpu_millis: args.cpus,
             pids: args.pids_limit,
-        };
-        let image = image(&engine, &data_dir, &args.image)?;
-        let creation = Creation {
-            name: args.name.clone(),
-            image_name: args.image.clone(),
-            wish,
-            user: args.user.clone(),
-            hostname: args.hostname.clone(),
+        },
+        user: args.user,
+        mounts: [args.volume, args.mount, args.tmpfs].concat(),
+        record: Record {
+            image: args.image,
+            created_at: Some(super::containers::now()),
+            hostname: args.hostname.unwrap_or_default(),
             network: args.network,
-            ports: args.publish.clone(),
-            ephemeral,
-            background: detach,
-        };
-        let created = engine.create(creation, &image)?;
-        Ok((engine, created))
-    };
-    let (engine, created) = begun().map_err(|error| Exit::saying(NOT_RUN, &error))?;
-    let id = created.id.clone();
-    let answering = match engine.start(created) {
-        Ok(answering) => answering,
-        Err(error) => {
-            // a program that never ran leaves nothing worth looking at
-            engine.remove(&id)?;
-            let code = error.start_error().map_or(i32::from(NOT_RUN), trierarch_runtime::StartError::exit_code);
-            return Err(Exit::saying(u8::try_from(code).unwrap_or(NOT_RUN), &error.into()));
-        }
-    };
-    if detach {
-        println!("{id}");
-        return Ok(());
+            ports: args.publish,
+            names: args.names,
+            labels: of_image.into_iter().chain(args.label).collect(),
+            ephemeral: args.rm,
+            policy: args.restart,
+            ..Record::default()
+        },
     }
-    let code = engine.accompany(&id);
-    drop(answering);
-    if ephemeral {
-        engine.remove(&id)?;
-    }
-    Exit::with(code?)
 }
 
-/// The image by its name; pulled if it is not here: from the cluster of this data directory if one is up, else from where the name says.
-fn image(engine: &Engine, data_dir: &Path, name: &str) -> anyhow::Result<Image> {
+/// The image by its name. It is pulled from the cluster of this data directory if one is up, else from where the name says.
+fn image(engine: &Engine, data_dir: &Path, name: &str, pull: Pull) -> anyhow::Result<Image> {
     let reference = Reference::parse(name);
-    let found = match &reference {
-        Ok(reference) => engine.store().get(reference)?,
-        Err(_maybe_an_id) => None,
-    };
-    if let Some(image) = found.map_or_else(|| engine.store().find(name), |image| Ok(Some(image)))? {
-        return Ok(image);
+    if pull != Pull::Always {
+        let found = match &reference {
+            Ok(reference) => engine.store().get(reference)?,
+            Err(_maybe_an_id) => None,
+        };
+        match found.map_or_else(|| engine.store().find(name), |image| Ok(Some(image)))? {
+            Some(image) => return Ok(image),
+            None if pull == Pull::Never => bail!("no such image: {name}, and --pull is never"),
+            None => {}
+        }
     }
     let reference = reference.with_context(|| format!("{name:?} is no image name"))?;
-    eprintln!("Image {name} is not here, pulling it");
+    if pull == Pull::Missing {
+        eprintln!("Image {name} is not here, pulling it");
+    }
     let options = engine.tasks().block_on(crate::registries::for_pulls(data_dir));
     let pulled = engine.tasks().block_on(trierarch_images::pull(engine.store(), &reference, &options, super::image::progress()));
-    pulled.with_context(|| format!("image {name:?} is not here and cannot be pulled; build it, or import it from an archive"))
+    pulled.with_context(|| match pull {
+        Pull::Always => format!("image {name:?} cannot be pulled"),
+        _ => format!("image {name:?} is not here and cannot be pulled; build it, or import it from an archive"),
+    })
 }
 
 /// Arguments of `run-keeper`.
@@ -193,7 +247,7 @@ pub struct KeeperArgs {
     /// Standard input and output are the sockets by which the container asks for names.
     #[arg(long)]
     pub names: bool,
-    /// Remove the container when it has ended.
+    /// Passed by the first release; the container's record says it.
     #[arg(long)]
     pub rm: bool,
     /// The container.
@@ -205,17 +259,7 @@ pub struct KeeperArgs {
 /// # Errors
 /// When something stays.
 pub fn run_keeper(args: &KeeperArgs) -> anyhow::Result<()> {
-    // the terminal from which `run` was called may close
-    let _leader_already = nix::unistd::setsid();
-    let answering = match args.names.then(Answering::inherited).transpose() {
-        // there is nothing else to stay for, and the next command leaves another keeper
-        Err(error) if !args.rm => return Err(error),
-        answering => answering,
-    };
-    let engine = Engine::open(&args.data_dir)?;
-    while let Ok(false) = engine.ended_within(&args.id, std::time::Duration::from_secs(3600)) {}
-    drop(answering);
-    if args.rm { engine.remove(&args.id) } else { Ok(()) }
+    keeper::keep(&args.data_dir, &args.id, args.names)
 }
 
 /// Arguments of `exec`.
@@ -234,6 +278,9 @@ pub struct ExecArgs {
     /// A variable, NAME=VALUE, or NAME to pass on (may be given several times)
     #[arg(short, long, value_parser = options::variable)]
     pub env: Vec<String>,
+    /// A file with a variable on each line (may be given several times)
+    #[arg(long)]
+    pub env_file: Vec<PathBuf>,
     /// Run as this user, NAME or ID, maybe with :GROUP
     #[arg(short, long)]
     pub user: Option<String>,
@@ -253,17 +300,17 @@ pub struct ExecArgs {
 /// [`Exit`] with the process' exit code, or why it could not be started.
 pub fn run_exec(args: &ExecArgs) -> anyhow::Result<()> {
     streams::check_terminal(args.tty, args.interactive)?;
-    let engine = Engine::open(&std::path::absolute(&args.data_dir)?)?;
+    let engine = Engine::open(&args.data_dir)?;
     let container = engine.find(&args.container)?;
     let spec = trierarch_runtime::ExecSpec {
         args: args.command.clone(),
-        env: args.env.iter().filter(|variable| !variable.is_empty()).cloned().collect(),
+        env: env_file::with(&args.env_file, &args.env)?,
         cwd: args.workdir.clone(),
         tty: args.tty,
         stdin: args.interactive,
         ..trierarch_runtime::ExecSpec::default()
     };
-    match engine.exec(&container.status.id, spec, args.user.as_deref()) {
+    match engine.exec(&container, spec, args.user.as_deref()) {
         Ok(code) => Exit::with(code),
         Err(error) => {
             let start = error.downcast_ref::<trierarch_runtime::Error>().and_then(trierarch_runtime::Error::start_error);

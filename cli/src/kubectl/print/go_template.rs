@@ -525,6 +525,7 @@ fn call(name: &str, arguments: &[Value]) -> anyhow::Result<Value> {
             let bytes = base64::engine::general_purpose::STANDARD.decode(text).context("base64 decode failed")?;
             Value::String(String::from_utf8_lossy(&bytes).into_owned())
         }
+        "json" => Value::String(argument(0)?.to_string()),
         "print" => Value::String(arguments.iter().map(printed).collect()),
         "println" => Value::String(arguments.iter().map(printed).collect::<Vec<_>>().join(" ") + "\n"),
         "printf" => Value::String(formatted(argument(0)?.as_str().unwrap_or_default(), &arguments[1..])),

@@ -1,0 +1,263 @@
+//! Copies between file trees of which one is a container's, whose processes may change it meanwhile. A path of the container is resolved by the
+//! kernel inside its root. Below that, each step is taken from an open directory by a single name, and no link is followed on either side.
+
+use std::ffi::{OsStr, OsString};
+use std::fs::File;
+use std::io;
+use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail};
+use nix::errno::Errno;
+use nix::fcntl::{AtFlags, OFlag, OpenHow, ResolveFlag, openat, readlinkat};
+use nix::sys::stat::{FileStat, Mode, SFlag, fchmod, fstat, futimens, mkdirat};
+use nix::sys::statfs::{PROC_SUPER_MAGIC, SYSFS_MAGIC, fstatfs};
+use nix::sys::time::TimeSpec;
+use nix::unistd::{Gid, Uid, UnlinkatFlags, fchown, fchownat, symlinkat, unlinkat};
+use trierarch_runtime::resolve::open_below;
+
+/// Each level holds two descriptors; and a directory that is copied into itself has no end.
+const DEPTH_MAX: usize = 256;
+const LOOK: OFlag = OFlag::O_PATH.union(OFlag::O_NOFOLLOW).union(OFlag::O_CLOEXEC);
+
+/// Whose the copies are.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Owners {
+    /// Those of the originals, by number.
+    Kept,
+    /// This process'. Set-user-ID and set-group-ID bits of files go, as they would lend other rights than before.
+    Own,
+}
+
+/// Whatever is at a path inside a root, to look at; links are followed, and lead nowhere else.
+///
+/// # Errors
+/// The kernel's.
+pub fn open_in(root: BorrowedFd<'_>, path: &Path) -> io::Result<OwnedFd> {
+    resolve(root, path, OFlag::empty())
+}
+
+/// As [`open_in`], but a link at the end of the path is the result itself.
+///
+/// # Errors
+/// The kernel's.
+pub fn entry_in(root: BorrowedFd<'_>, path: &Path) -> io::Result<OwnedFd> {
+    resolve(root, path, OFlag::O_NOFOLLOW)
+}
+
+/// As [`open_in`], for a directory.
+///
+/// # Errors
+/// The kernel's.
+pub fn directory_in(root: BorrowedFd<'_>, path: &Path) -> io::Result<OwnedFd> {
+    resolve(root, path, OFlag::O_DIRECTORY)
+}
+
+fn resolve(root: BorrowedFd<'_>, path: &Path, flags: OFlag) -> io::Result<OwnedFd> {
+    let inside = ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS;
+    Ok(open_below(root, &Path::new("/").join(path), OpenHow::new().flags(flags | OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(inside))?)
+}
+
+/// Whether what is open is a directory.
+pub fn is_directory(open: impl AsFd) -> bool {
+    fstat(open).is_ok_and(|stat| kind(&stat) == SFlag::S_IFDIR)
+}
+
+/// Copies what is open to a name in a directory. Files and links that are there are replaced, directories are added to.
+///
+/// # Errors
+/// With the path below the target.
+pub fn entry(source: BorrowedFd<'_>, folder: BorrowedFd<'_>, name: &OsStr, owners: Owners) -> anyhow::Result<()> {
+    let mut copying = Copying { owners, at: name.into() };
+    copying.entry(source, folder, name).with_context(|| format!("cannot copy {:?}", copying.at))
+}
+
+/// Copies what a directory holds into another one.
+///
+/// # Errors
+/// With the path below the target.
+pub fn contents(source: BorrowedFd<'_>, target: BorrowedFd<'_>, owners: Owners) -> anyhow::Result<()> {
+    let mut copying = Copying { owners, at: ".".into() };
+    copying.contents(source, target).with_context(|| format!("cannot copy {:?}", copying.at))
+}
+
+/// Gives an open file or directory the owner, mode and times of another.
+///
+/// # Errors
+/// The kernel's.
+pub fn attributes(source: impl AsFd, target: &File) -> anyhow::Result<()> {
+    set_attributes(&fstat(source)?, target, Owners::Kept)
+}
+
+struct Copying {
+    owners: Owners,
+    /// What is being copied; after a failure, what failed.
+    at: PathBuf,
+}
+
+impl Copying {
+    fn entry(&mut self, source: BorrowedFd<'_>, folder: BorrowedFd<'_>, name: &OsStr) -> anyhow::Result<()> {
+        let stat = fstat(source)?;
+        match kind(&stat) {
+            SFlag::S_IFDIR => {
+                let is_new = match mkdirat(folder, name, Mode::S_IRWXU) {
+                    Err(Errno::EEXIST) => false,
+                    made => made.map(|()| true)?,
+                };
+                let target = match openat(folder, name, OFlag::O_DIRECTORY | OFlag::O_NOFOLLOW | OFlag::O_CLOEXEC, Mode::empty()) {
+                    Err(Errno::ENOTDIR | Errno::ELOOP) => bail!("it is a directory, and a file or a link is in its place"),
+                    opened => File::from(opened?),
+                };
+                self.contents(source, target.as_fd())?;
+                if is_new { set_attributes(&stat, &target, self.owners) } else { Ok(()) }
+            }
+            SFlag::S_IFREG => {
+                let mut content = File::open(path_of(source))?;
+                let mut target = new_file(folder, name, &stat)?;
+                io::copy(&mut content, &mut target)?;
+                set_attributes(&stat, &target, self.owners)
+            }
+            SFlag::S_IFLNK => {
+                let leads_to = readlinkat(source, "")?;
+                make_room(folder, name)?;
+                symlinkat(leads_to.as_os_str(), folder, name)?;
+                if self.owners == Owners::Kept {
+                    let (user, group) = (Uid::from_raw(stat.st_uid), Gid::from_raw(stat.st_gid));
+                    fchownat(folder, name, Some(user), Some(group), AtFlags::AT_SYMLINK_NOFOLLOW)?;
+                }
+                Ok(())
+            }
+            _ => {
+                eprintln!("Warning: leaving out {:?}: it is a device, a pipe or a socket", self.at);
+                Ok(())
+            }
+        }
+    }
+
+    fn contents(&mut self, source: BorrowedFd<'_>, target: BorrowedFd<'_>) -> anyhow::Result<()> {
+        if self.at.components().count() > DEPTH_MAX {
+            bail!("directories are nested more than {DEPTH_MAX} deep");
+        }
+        // the kernel's own files have no end, or tell root more than the container may know
+        if [PROC_SUPER_MAGIC, SYSFS_MAGIC].contains(&fstatfs(source)?.filesystem_type()) {
+            return Ok(());
+        }
+        let names = std::fs::read_dir(path_of(source))?.map(|entry| Ok(entry?.file_name())).collect::<io::Result<Vec<OsString>>>()?;
+        for name in names {
+            self.at.push(&name);
+            match openat(source, name.as_os_str(), LOOK, Mode::empty()) {
+                Err(Errno::ENOENT) => {}
+                below => self.entry(below?.as_fd(), target, &name)?,
+            }
+            self.at.pop();
+        }
+        Ok(())
+    }
+}
+
+/// An empty file by this name. What was there is not written through: it may be a link, or have other names.
+fn new_file(folder: BorrowedFd<'_>, name: &OsStr, source: &FileStat) -> anyhow::Result<File> {
+    match make_room(folder, name) {
+        // a file that is mounted there, as /etc/hosts is, can only be written
+        Err(Errno::EBUSY) => {
+            let there = openat(folder, name, LOOK, Mode::empty())?;
+            let stat = fstat(&there)?;
+            if kind(&stat) != SFlag::S_IFREG || (stat.st_dev, stat.st_ino) == (source.st_dev, source.st_ino) {
+                bail!("the file itself, or a device, is mounted in its place");
+            }
+            Ok(File::options().write(true).truncate(true).open(path_of(there.as_fd()))?)
+        }
+        Err(Errno::EISDIR) => bail!("it is a file, and a directory is in its place"),
+        made => {
+            made?;
+            Ok(openat(folder, name, OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL | OFlag::O_CLOEXEC, Mode::S_IRUSR | Mode::S_IWUSR)?
+                .into())
+        }
+    }
+}
+
+fn make_room(folder: BorrowedFd<'_>, name: &OsStr) -> nix::Result<()> {
+    unlinkat(folder, name, UnlinkatFlags::NoRemoveDir).or_else(|error| if error == Errno::ENOENT { Ok(()) } else { Err(error) })
+}
+
+fn set_attributes(stat: &FileStat, target: &File, owners: Owners) -> anyhow::Result<()> {
+    let mut mode = Mode::from_bits_truncate(stat.st_mode);
+    match owners {
+        Owners::Kept => fchown(target, Some(Uid::from_raw(stat.st_uid)), Some(Gid::from_raw(stat.st_gid)))?,
+        Owners::Own if kind(stat) == SFlag::S_IFREG => mode.remove(Mode::S_ISUID | Mode::S_ISGID),
+        Owners::Own => {}
+    }
+    fchmod(target, mode)?;
+    Ok(futimens(target, &TimeSpec::new(stat.st_atime, stat.st_atime_nsec), &TimeSpec::new(stat.st_mtime, stat.st_mtime_nsec))?)
+}
+
+fn kind(stat: &FileStat) -> SFlag {
+    SFlag::from_bits_truncate(stat.st_mode & SFlag::S_IFMT.bits())
+}
+
+/// Opens exactly what was looked at, whatever has its name by now.
+fn path_of(open: BorrowedFd<'_>) -> String {
+    format!("/proc/self/fd/{}", open.as_raw_fd())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::os::unix::fs::{PermissionsExt as _, symlink};
+
+    use super::*;
+
+    /// Three directories side by side: `from`, `to`, and `outside` with a file.
+    fn places() -> (tempfile::TempDir, [PathBuf; 3]) {
+        let dir = tempfile::tempdir().unwrap();
+        let all = ["from", "to", "outside"].map(|name| dir.path().join(name));
+        all.iter().for_each(|path| fs::create_dir(path).unwrap());
+        fs::write(all[2].join("file"), "outside").unwrap();
+        (dir, all)
+    }
+
+    fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
+        contents(File::open(from)?.as_fd(), File::open(to)?.as_fd(), Owners::Own)
+    }
+
+    #[test]
+    fn links_of_the_source_are_copied_and_stay_in_their_root() {
+        let (_dir, [from, to, outside]) = places();
+        symlink(&outside, from.join("absolute")).unwrap();
+        symlink("../outside", from.join("relative")).unwrap();
+        let root = File::open(&from).unwrap();
+        for path in ["absolute/file", "relative/file", "../outside/file"] {
+            assert_eq!(open_in(root.as_fd(), Path::new(path)).unwrap_err().kind(), io::ErrorKind::NotFound, "{path}");
+        }
+        copy(&from, &to).unwrap();
+        assert_eq!(fs::read_link(to.join("absolute")).unwrap(), outside);
+    }
+
+    #[test]
+    fn nothing_is_written_through_links_of_the_target() {
+        let (_dir, [from, to, outside]) = places();
+        symlink(outside.join("file"), to.join("soft")).unwrap();
+        fs::hard_link(outside.join("file"), to.join("hard")).unwrap();
+        ["soft", "hard"].iter().for_each(|name| fs::write(from.join(name), "new").unwrap());
+        copy(&from, &to).unwrap();
+        assert_eq!(fs::read_to_string(to.join("soft")).unwrap(), "new");
+        symlink(&outside, to.join("folder")).unwrap();
+        fs::create_dir(from.join("folder")).unwrap();
+        fs::write(from.join("folder/file"), "new").unwrap();
+        let error = format!("{:#}", copy(&from, &to).unwrap_err());
+        assert_eq!(error, "cannot copy \"./folder\": it is a directory, and a file or a link is in its place");
+        assert_eq!(fs::read_to_string(outside.join("file")).unwrap(), "outside");
+    }
+
+    #[test]
+    fn a_copy_has_mode_and_time_but_lends_no_rights() {
+        let (_dir, [from, to, _]) = places();
+        let time = std::time::SystemTime::UNIX_EPOCH + std::time::Duration::from_secs(1000);
+        File::create(from.join("program")).unwrap().set_modified(time).unwrap();
+        fs::set_permissions(from.join("program"), fs::Permissions::from_mode(0o4751)).unwrap();
+        nix::unistd::mkfifo(&from.join("pipe"), Mode::S_IRWXU).unwrap();
+        copy(&from, &to).unwrap();
+        let copied = fs::metadata(to.join("program")).unwrap();
+        assert_eq!((copied.permissions().mode() & 0o7777, copied.modified().unwrap(), to.join("pipe").exists()), (0o751, time, false));
+    }
+}

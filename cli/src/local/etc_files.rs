@@ -1,0 +1,117 @@
+//! The files below /etc that say where a container is and whom it asks for names.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+
+use anyhow::Context as _;
+use serde::{Deserialize, Serialize};
+use trierarch_network::dns::relay::CONTAINER;
+use trierarch_network::resolv::{self, Resolver};
+use trierarch_runtime::spec::Mount;
+
+use super::names::RESOLV_CONF;
+use super::network;
+
+const HOSTS: &str = "/etc/hosts";
+/// In `--add-host`: this machine.
+const GATEWAY: &str = "host-gateway";
+
+/// What the user says about names.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::Args)]
+#[serde(default)]
+pub struct NameOptions {
+    /// A further line of /etc/hosts, NAME:ADDRESS; host-gateway stands for this machine (may be given several times)
+    #[arg(long, value_parser = added_host)]
+    pub add_host: Vec<(String, String)>,
+    /// A name server instead of this machine's (may be given several times)
+    #[arg(long)]
+    pub dns: Vec<IpAddr>,
+    /// A search domain instead of this machine's, or . for none (may be given several times)
+    #[arg(long)]
+    pub dns_search: Vec<String>,
+    /// An option of the resolver instead of this machine's, such as ndots:2 (may be given several times)
+    #[arg(long)]
+    pub dns_option: Vec<String>,
+}
+
+/// `NAME:ADDRESS` or `NAME=ADDRESS`.
+fn added_host(text: &str) -> Result<(String, String), String> {
+    let (name, address) = text.split_once('=').or_else(|| text.split_once(':')).unwrap_or_default();
+    let address = address.trim_start_matches('[').trim_end_matches(']');
+    match !name.is_empty() && !name.contains(char::is_whitespace) && (address == GATEWAY || address.parse::<IpAddr>().is_ok()) {
+        true => Ok((name.to_owned(), address.to_owned())),
+        false => Err(format!("{text:?}: write NAME:ADDRESS, such as db:192.0.2.7 or db:{GATEWAY}")),
+    }
+}
+
+/// Writes the files of one run into `data`, and gives their mounts. `host`: it is in this machine's network.
+///
+/// # Errors
+/// When they cannot be written.
+pub fn write(data: &Path, hostname: &str, options: &NameOptions, host: bool, address: Option<Ipv4Addr>) -> anyhow::Result<Vec<Mount>> {
+    if host && *options == NameOptions::default() {
+        let files = [HOSTS, RESOLV_CONF].into_iter().filter(|path| Path::new(path).exists());
+        return Ok(files.map(|path| Mount::bind_read_only(path, path)).collect());
+    }
+    let of_machine = |path| std::fs::read_to_string(path).unwrap_or_default();
+    let mut files = vec![
+        ("hosts", hosts(host.then(|| of_machine(HOSTS)), hostname, address, options)),
+        ("resolv.conf", resolv_conf(&of_machine(RESOLV_CONF), host, options)),
+    ];
+    if !host {
+        files.push(("hostname", format!("{hostname}\n")));
+    }
+    let mut mounts = Vec::new();
+    for (name, text) in files {
+        let path = data.join(name);
+        trierarch_runtime::private::write_for_containers(&path, text.as_bytes())
+            .with_context(|| format!("cannot write {}", path.display()))?;
+        mounts.push(Mount::bind(path, Path::new("/etc").join(name)));
+    }
+    Ok(mounts)
+}
+
+fn hosts(of_machine: Option<String>, hostname: &str, address: Option<Ipv4Addr>, options: &NameOptions) -> String {
+    let first = of_machine.unwrap_or_else(|| "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback".to_owned());
+    let gateway = address.map_or(Ipv4Addr::LOCALHOST, network::gateway_of).to_string();
+    let added = options.add_host.iter().map(|(name, address)| format!("{}\t{name}\n", if address == GATEWAY { &gateway } else { address }));
+    let own = address.map(|address| format!("{address}\t{hostname}\n"));
+    format!("{}\n{}", first.trim_end(), added.chain(own).collect::<String>())
+}
+
+/// A container with a network of its own asks where [`super::names`] hears it, and searches as this machine does.
+fn resolv_conf(machine: &str, host: bool, options: &NameOptions) -> String {
+    let machine = resolv::parse(machine);
+    let usual = if host { machine } else { resolv::for_hosts(&machine, CONTAINER.into()) };
+    let or_usual = |given: Vec<String>, usual| if given.is_empty() { usual } else { given };
+    resolv::render(&Resolver {
+        nameservers: or_usual(options.dns.iter().map(ToString::to_string).collect(), usual.nameservers),
+        searches: or_usual(options.dns_search.clone(), usual.searches).into_iter().filter(|domain| domain != ".").collect(),
+        options: or_usual(options.dns_option.clone(), usual.options),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MACHINE: &str = "search corp.example .\nnameserver 127.0.0.53\nnameserver 10.0.0.1\noptions edns0 trust-ad\n";
+
+    #[test]
+    fn a_container_asks_this_machine_for_names_unless_told_otherwise() {
+        assert_eq!(resolv_conf(MACHINE, false, &NameOptions::default()), "search corp.example\nnameserver 127.0.0.11\noptions edns0\n");
+        let own = NameOptions { dns: vec![[192, 0, 2, 53].into()], dns_search: vec![".".to_owned()], ..NameOptions::default() };
+        assert_eq!(resolv_conf(MACHINE, false, &own), "nameserver 192.0.2.53\noptions edns0\n");
+    }
+
+    #[test]
+    fn hosts_are_added() {
+        let add_host = ["db:192.0.2.7", "six=[::1]", "old:::1", "here:host-gateway"].map(|text| added_host(text).unwrap()).to_vec();
+        let options = NameOptions { add_host, ..NameOptions::default() };
+        let text = hosts(None, "web", Some(Ipv4Addr::new(10, 89, 3, 2)), &options);
+        assert!(text.ends_with("loopback\n192.0.2.7\tdb\n::1\tsix\n::1\told\n10.89.0.1\there\n10.89.3.2\tweb\n"), "{text}");
+        let text = hosts(Some("192.0.2.1 router".to_owned()), "", None, &options);
+        assert!(text.starts_with("192.0.2.1 router\n192.0.2.7") && text.ends_with("127.0.0.1\there\n"), "{text}");
+        assert!(["db", ":192.0.2.7", "db:somewhere", "a b:192.0.2.7"].iter().all(|bad| added_host(bad).is_err()));
+    }
+}

@@ -1,0 +1,159 @@
+//! Containers and further processes in them, joined to this terminal.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use anyhow::Context as _;
+use trierarch_runtime::{Runtime, users};
+
+use super::engine::{Container, Engine};
+use super::keeper;
+use super::launch::Started;
+use super::log::LogReader;
+use super::streams::{self, Happening, UntilDetach};
+
+/// How long new output may wait to be shown.
+pub const POLL: Duration = Duration::from_millis(50);
+
+/// What of this process goes to a container.
+#[derive(Clone, Copy, Debug)]
+pub struct Joining {
+    pub stdin: bool,
+    pub signals: bool,
+    /// Its terminal is shown from its start on, not from now.
+    pub from_start: bool,
+}
+
+impl Engine {
+    /// Stays with a container that this process has started, as [`Engine::accompany`] does, and does afterwards what its keeper would.
+    ///
+    /// # Errors
+    /// As [`Engine::accompany`], or when an ephemeral container stays.
+    pub fn stay_with(&mut self, Started { container, log, answering }: Started, stdin: bool) -> anyhow::Result<i32> {
+        let code = self.accompany(&container, log, Joining { stdin, signals: true, from_start: true });
+        drop(answering);
+        let (lock, data) = (self.lock()?, self.data(container.id()));
+        if !keeper::is_this_process(&data) {
+            return code;
+        }
+        if code.is_err() && container.record.ephemeral {
+            // nobody reads its output any more
+            self.remove(&lock, container.id(), true)?;
+        } else if self.get(container.id()).is_some_and(|now| now.run.is_some()) {
+            // its user has detached; the next turn finds it without a keeper and leaves one
+            std::fs::remove_file(data.join(keeper::FILE)).context("cannot give the container to a keeper")?;
+            drop(lock);
+            self.lock()?;
+        }
+        code
+    }
+
+    /// Joins a container that runs to this terminal until it ends, and gives its exit code; 0 if its user detaches before.
+    ///
+    /// # Errors
+    /// When nobody reads its output any more.
+    pub fn accompany(&self, container: &Container, mut log: LogReader, joining: Joining) -> anyhow::Result<i32> {
+        let (id, spec, runtime) = (container.id(), &container.record.spec, &container.runtime);
+        let stdin = joining.stdin && spec.stdin;
+        if joining.signals || spec.tty {
+            let watched = container.clone();
+            streams::watch(self.tasks(), move |happening| match happening {
+                // it may be gone already
+                Happening::Signal(number) => drop(watched.signal(number)),
+                Happening::Resized => resize(&watched.runtime, watched.id()),
+            })?;
+        }
+        let attach = if joining.from_start { Runtime::attach_from_start } else { Runtime::attach };
+        // a program that ends at once leaves nothing to attach to; its output is in the log
+        if spec.tty
+            && let Ok(attached) = attach(runtime, id, stdin, true, false)
+        {
+            let _raw = stdin.then(streams::RawTerminal::enter);
+            resize(runtime, id);
+            let detached = Arc::new(AtomicBool::new(false));
+            if let Some(stdin) = attached.stdin {
+                streams::copy(UntilDetach::new(std::io::stdin(), Arc::clone(&detached)), streams::file(stdin))?;
+            }
+            let output = attached.stdout.map(|stdout| streams::copy(streams::file(stdout), std::io::stdout())).transpose()?;
+            while !detached.load(Ordering::Relaxed) {
+                if let Some(code) = container.wait(Some(POLL))? {
+                    let _panicked = output.map(std::thread::JoinHandle::join);
+                    return Ok(code);
+                }
+            }
+            return Ok(0);
+        }
+        if stdin
+            && let Ok(attached) = runtime.attach(id, true, false, false)
+            && let Some(stdin) = attached.stdin
+        {
+            streams::copy(std::io::stdin(), streams::file(stdin))?;
+        }
+        loop {
+            let code = container.wait(Some(POLL))?;
+            log.fresh().into_iter().try_for_each(super::log::Piece::show)?;
+            if let Some(code) = code {
+                return Ok(code);
+            }
+        }
+    }
+
+    /// Runs a further process in a container, joined to this terminal, and gives its exit code.
+    ///
+    /// # Errors
+    /// When it cannot be started.
+    pub fn exec(&self, container: &Container, mut spec: trierarch_runtime::ExecSpec, user: Option<&str>) -> anyhow::Result<i32> {
+        let run = container.running()?;
+        if let Some(user) = user {
+            spec.user = Some(users::resolve(&run.spec.rootfs, user)?.user);
+        }
+        (spec.stdout, spec.stderr, spec.terminal_size) = (true, true, streams::terminal_size());
+        let tty = spec.tty;
+        let interactive = spec.stdin;
+        let handle = container.runtime.exec(&run.id, spec)?;
+        let control = handle.control();
+        let raw = tty.then(streams::RawTerminal::enter);
+        streams::watch(self.tasks(), move |happening| match happening {
+            streams::Happening::Signal(number) => {
+                let _ended = control.kill(number);
+            }
+            streams::Happening::Resized => {
+                if let Some(size) = streams::terminal_size() {
+                    let _ended = control.resize(size);
+                }
+            }
+        })?;
+        let control = handle.control();
+        let mut outputs = Vec::new();
+        if let Some(terminal) = handle.terminal {
+            if interactive {
+                streams::copy(std::io::stdin(), streams::file(terminal.try_clone().context("cannot copy a terminal")?))?;
+            }
+            outputs.push(streams::copy(streams::file(terminal), std::io::stdout())?);
+        } else {
+            if let Some(stdin) = handle.stdin {
+                streams::copy(std::io::stdin(), streams::file(stdin))?;
+            }
+            outputs.extend(handle.stdout.map(|stdout| streams::copy(streams::file(stdout), std::io::stdout())).transpose()?);
+            outputs.extend(handle.stderr.map(|stderr| streams::copy(streams::file(stderr), std::io::stderr())).transpose()?);
+        }
+        let exit = loop {
+            if let Some(exit) = control.wait(None)? {
+                break exit;
+            }
+        };
+        for output in outputs {
+            let _panicked = output.join();
+        }
+        drop(raw);
+        Ok(exit.code)
+    }
+}
+
+fn resize(runtime: &Runtime, id: &str) {
+    if let Some(size) = streams::terminal_size() {
+        // it may be gone already
+        let _ended = runtime.resize_tty(id, size);
+    }
+}

@@ -1,0 +1,204 @@
+//! Making a container, and starting it for the first time or again.
+
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use anyhow::{Context as _, bail};
+use trierarch_images::{Image, Pin};
+use trierarch_network::NetnsRef;
+use trierarch_runtime::spec::{LogRotation, NetworkMode, RootfsSpec};
+use trierarch_runtime::{SandboxSpec, users};
+
+use super::engine::{Container, Engine, Lock, PIN_OWNER, RESTARTER, sandbox_of};
+use super::log::LogReader;
+use super::mounts::{self, Source, Wanted};
+use super::names::Answering;
+use super::options::{self, ImageDefaults, Network, Wish};
+use super::record::{Ended, Record};
+use super::restart::{History, Policy};
+use super::{etc_files, keeper, network, view};
+use crate::cluster::process::boot_id;
+
+/// Output kept of a container.
+const LOG_ROTATION: LogRotation = LogRotation { max_size_bytes: 64 << 20, max_files: 3 };
+
+/// A container that is to be made.
+#[derive(Debug)]
+pub struct Creation {
+    /// Its name; one is made up otherwise.
+    pub name: Option<String>,
+    /// What runs and how.
+    pub wish: Wish,
+    /// `USER[:GROUP]` instead of the image's.
+    pub user: Option<String>,
+    pub mounts: Vec<Wanted>,
+    /// What goes into its record as the user said it. An empty host name stands for the usual one.
+    pub record: Record,
+}
+
+/// Who starts a container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Starter {
+    /// A command that stays with it, and may pass on its standard input.
+    Foreground { stdin: bool },
+    /// A command that ends at once.
+    Background,
+    /// Its restart policy, with the history that it has from now on.
+    Policy(History),
+}
+
+/// A container whose program has begun.
+pub struct Started {
+    pub container: Container,
+    /// Its output from the start on.
+    pub log: LogReader,
+    /// Its questions for names are answered by this process for as long as this lives.
+    pub answering: Option<Answering>,
+}
+
+impl Engine {
+    /// Makes a container; it does not run yet.
+    ///
+    /// # Errors
+    /// What is wrong with the wish, or in the way; nothing is left then but named volumes.
+    pub fn create(&self, lock: &Lock, creation: Creation, image: &Image) -> anyhow::Result<Record> {
+        let id = uuid::Uuid::new_v4().simple().to_string()[..12].to_owned();
+        let name = creation.name.clone().unwrap_or_else(|| options::made_up_name(&creation.record.image, &id));
+        if !options::name_fits(&name) {
+            bail!("invalid container name {name:?}: use letters, digits, _ . and -, beginning with a letter or digit");
+        }
+        if let Some(holder) = self.list().into_iter().find(|container| container.name() == name) {
+            bail!("the name {name:?} is taken by container {}: remove it with trierarch rm, or choose another --name", holder.id());
+        }
+        if creation.record.network == Network::Host && !creation.record.ports.is_empty() {
+            bail!("a container in this machine's network publishes nothing: its ports are this machine's");
+        }
+        self.make(&id, name, creation, image).inspect_err(|_error| {
+            if let Err(left) = self.remove(lock, &id, true) {
+                tracing::warn!(container = id, error = format!("{left:#}"), "Could not remove what was made");
+            }
+        })
+    }
+
+    fn make(&self, id: &str, name: String, creation: Creation, image: &Image) -> anyhow::Result<Record> {
+        let (data, defaults, mut record) = (self.data(id), ImageDefaults::of(image), creation.record);
+        let wanted = mounts::with_those_of_image(creation.mounts, &defaults.volumes).map_err(anyhow::Error::msg)?;
+        std::fs::create_dir_all(&data).with_context(|| format!("cannot make {}", data.display()))?;
+        self.store().pin(&Pin { owner: PIN_OWNER.to_owned(), id: id.to_owned(), manifest: image.manifest.clone() })?;
+        let layers = self.store().prepare(image).with_context(|| format!("cannot unpack image {:?}", record.image))?;
+        let rootfs = RootfsSpec::overlay(layers.lowerdirs(), data.join("upper"), data.join("work"));
+        let user = users::resolve(&rootfs, creation.user.as_deref().unwrap_or(image.user()))?.user;
+        if record.hostname.is_empty() && record.network != Network::Host {
+            record.hostname.clone_from(&name);
+        }
+        record.spec = options::plan(&creation.wish, &defaults, rootfs, user).map_err(anyhow::Error::msg)?;
+        (record.spec.id, record.spec.name) = (id.to_owned(), name);
+        (record.spec.log_path, record.spec.log_rotation) = ("log".into(), LOG_ROTATION);
+        record.image_id = image.id.to_string();
+        let mounted = wanted.iter().try_for_each(|wanted| self.add_mount(&mut record, wanted));
+        // also after a failure: it tells which volumes were made for it
+        record.save(&data)?;
+        mounted.map(|()| record)
+    }
+
+    fn add_mount(&self, record: &mut Record, wanted: &Wanted) -> anyhow::Result<()> {
+        let volumes = self.volumes();
+        let name = match &wanted.source {
+            Source::Tmpfs { .. } => {
+                record.spec.mounts.push(wanted.mount(PathBuf::new()));
+                return Ok(());
+            }
+            Source::Path { path, create } => {
+                record.spec.mounts.push(wanted.mount(existing(path, *create)?));
+                return Ok(());
+            }
+            // what the first release made of every such word
+            Source::Word(word) if volumes.get(word).is_none() && Path::new(word).exists() => {
+                eprintln!("Warning: mounting ./{word}, as there is no volume of this name; trierarch volume create {word} makes one");
+                record.spec.mounts.push(wanted.mount(existing(Path::new(word), false)?));
+                return Ok(());
+            }
+            Source::Word(name) => Some(name.as_str()),
+            Source::Volume(name) => name.as_deref(),
+        };
+        let volume = volumes.ensure(name, Default::default())?;
+        record.volumes.insert(wanted.destination.clone(), volume.name.clone());
+        record.spec.mounts.push(wanted.mount(volume.path.clone()));
+        if wanted.fill && volume.is_empty() {
+            let filled =
+                view::of_layers(&record.spec.rootfs, &[], &self.data(&record.spec.id), |root| volume.fill(root, &wanted.destination));
+            filled.with_context(|| format!("cannot fill volume {} from the image", volume.name))?;
+        }
+        Ok(())
+    }
+
+    /// Starts a container that does not run; its program runs on return.
+    ///
+    /// # Errors
+    /// What is in the way; [`trierarch_runtime::Error`] when the program cannot be started. The container stays, and its policy leaves it alone.
+    pub fn start(&self, lock: &Lock, mut record: Record, starter: Starter) -> anyhow::Result<Started> {
+        let id = record.spec.id.clone();
+        // its last run may have ended since the lock was taken
+        if self.runtime.container(&id).is_ok() {
+            self.end_run(lock, &id)?;
+        }
+        record.history = if let Starter::Policy(history) = &starter { history.clone() } else { History::default() };
+        let _none = std::fs::remove_file(self.data(&id).join(RESTARTER));
+        record.runs += 1;
+        record.error.clear();
+        record.save(&self.data(&id))?;
+        self.begin_run(&mut record, &starter).or_else(|error| {
+            record.ended = self.runtime.container(&id).ok().as_ref().and_then(Ended::of).or(record.ended);
+            (record.error, record.history.stopped_in_boot) = (format!("{error:#}"), Some(boot_id()));
+            self.end_run(lock, &id)?;
+            record.save(&self.data(&id))?;
+            Err(error)
+        })
+    }
+
+    fn begin_run(&self, record: &mut Record, starter: &Starter) -> anyhow::Result<Started> {
+        let mut spec = record.spec.clone();
+        let (id, host) = (spec.id.clone(), record.network == Network::Host);
+        let (data, sandbox) = (self.data(&id), sandbox_of(&id, record.runs));
+        self.runtime.create_sandbox(SandboxSpec {
+            id: sandbox.clone(),
+            hostname: record.hostname.clone(),
+            network: if host { NetworkMode::Host } else { NetworkMode::New },
+            log_dir: data.clone(),
+            ..SandboxSpec::default()
+        })?;
+        let mut names = None;
+        if record.network == Network::Private {
+            let netns = Arc::new(self.runtime.netns(&sandbox)?.context("the sandbox has no network namespace")?);
+            record.address = Some(self.tasks().block_on(network::join(&id, NetnsRef::Fd(netns), &record.ports))?);
+            record.save(&data)?;
+            names = Some(self.name_sockets(&sandbox)?);
+        }
+        spec.mounts.splice(0..0, etc_files::write(&data, &record.hostname, &record.names, host, record.address)?);
+        // a terminal, and input that nobody has taken, stay open for whoever attaches next
+        spec.stdin_once = *starter == Starter::Foreground { stdin: true } && !spec.tty;
+        self.runtime.create_container(&sandbox, spec)?;
+        let answering = match starter {
+            Starter::Foreground { .. } if record.policy == Policy::No => {
+                keeper::note(&data, std::process::id())?;
+                names.map(Answering::start).transpose()?
+            }
+            _ if record.needs_keeper() => keeper::leave(&data, names).map(|()| None)?,
+            _ => None,
+        };
+        let log = LogReader::from_now(&self.log_path(&id)).context("cannot open the container's log")?;
+        let run = self.runtime.start_container(&id)?;
+        Ok(Started { container: Container { record: record.clone(), run: Some(run), runtime: Arc::clone(&self.runtime) }, log, answering })
+    }
+}
+
+/// A source of a mount made absolute.
+fn existing(path: &Path, create: bool) -> anyhow::Result<PathBuf> {
+    let path = std::path::absolute(path).context("cannot find the working directory")?;
+    match (path.exists(), create) {
+        (true, _) => {}
+        (false, true) => std::fs::create_dir_all(&path).with_context(|| format!("cannot make {}", path.display()))?,
+        (false, false) => bail!("cannot mount {}: no such file or directory", path.display()),
+    }
+    Ok(path)
+}

@@ -1,0 +1,252 @@
+//! What `-v`, `--mount` and `--tmpfs` ask for. Decisions only. `Spec:` Docker's pages on volumes, bind mounts and tmpfs mounts.
+
+use std::path::{Path, PathBuf};
+
+use trierarch_runtime::spec::{Mount, MountFlags, MountKind, Propagation, ReadOnly};
+
+use super::options;
+
+/// What is shown in a container.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Source {
+    /// A file or directory of this machine; with `create` a missing one becomes a directory.
+    Path {
+        path: PathBuf,
+        create: bool,
+    },
+    /// A volume; without a name, a new one.
+    Volume(Option<String>),
+    /// `-v WORD:...`: a volume, unless there is none of this name but a file in the working directory.
+    Word(String),
+    Tmpfs {
+        size_bytes: Option<u64>,
+        mode: Option<u32>,
+        flags: MountFlags,
+    },
+}
+
+/// One mount.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Wanted {
+    pub source: Source,
+    pub destination: PathBuf,
+    pub read_only: bool,
+    /// An empty volume gets what the image has at the destination.
+    pub fill: bool,
+    pub propagation: Propagation,
+}
+
+const EMPTY_TMPFS: Source = Source::Tmpfs { size_bytes: None, mode: None, flags: MountFlags { nosuid: true, nodev: true, noexec: true } };
+
+impl Wanted {
+    fn new(source: Source, destination: &str) -> Result<Self, String> {
+        let destination: PathBuf = Path::new(destination).components().collect();
+        if !destination.is_absolute() || destination.parent().is_none() {
+            return Err(format!("the destination {destination:?} must be an absolute path other than /"));
+        }
+        Ok(Self { source, destination, read_only: false, fill: true, propagation: Propagation::Private })
+    }
+
+    /// The runtime's mount; `path` is where the source is on this machine, and means nothing for a tmpfs.
+    pub fn mount(&self, path: PathBuf) -> Mount {
+        let kind = match self.source {
+            Source::Tmpfs { size_bytes, mode, flags } => MountKind::Tmpfs { size_bytes, mode, read_only: self.read_only, flags },
+            _ => MountKind::Bind {
+                source: path,
+                subpath: None,
+                recursive: true,
+                read_only: if self.read_only { ReadOnly::Recursive } else { ReadOnly::No },
+                propagation: self.propagation,
+                flags: MountFlags::default(),
+            },
+        };
+        Mount { destination: self.destination.clone(), kind }
+    }
+}
+
+/// `-v [SOURCE:]DESTINATION[:OPTIONS]`.
+///
+/// # Errors
+/// A text for the user.
+pub fn volume(text: &str) -> Result<Wanted, String> {
+    let source = |text: &str| match text.contains('/') || text.starts_with('.') {
+        true => Source::Path { path: text.into(), create: true },
+        false => Source::Word(text.to_owned()),
+    };
+    let (mut wanted, options) = match text.split(':').collect::<Vec<_>>()[..] {
+        [destination] => (Wanted::new(Source::Volume(None), destination)?, ""),
+        [from, destination] if !from.is_empty() => (Wanted::new(source(from), destination)?, ""),
+        [from, destination, options] if !from.is_empty() => (Wanted::new(source(from), destination)?, options),
+        _ => return Err(format!("{text:?}: write SOURCE:DESTINATION or SOURCE:DESTINATION:ro")),
+    };
+    for option in options.split_terminator(',') {
+        match option {
+            "ro" | "rw" => wanted.read_only = option == "ro",
+            "nocopy" => wanted.fill = false,
+            // for SELinux and for macOS
+            "z" | "Z" | "cached" | "delegated" | "consistent" => {}
+            _ => wanted.propagation = propagation(option).ok_or_else(|| unknown(option))?,
+        }
+    }
+    Ok(wanted)
+}
+
+/// `--tmpfs DESTINATION[:OPTIONS]`.
+///
+/// # Errors
+/// A text for the user.
+pub fn tmpfs(text: &str) -> Result<Wanted, String> {
+    let (destination, options) = text.split_once(':').unwrap_or((text, ""));
+    let mut wanted = Wanted::new(EMPTY_TMPFS, destination)?;
+    for option in options.split_terminator(',') {
+        match (option.split_once('=').unwrap_or((option, "")), &mut wanted.source) {
+            (("ro" | "rw", ""), _) => wanted.read_only = option == "ro",
+            (("exec" | "noexec", ""), Source::Tmpfs { flags, .. }) => flags.noexec = option == "noexec",
+            (("suid" | "nosuid", ""), Source::Tmpfs { flags, .. }) => flags.nosuid = option == "nosuid",
+            (("dev" | "nodev", ""), Source::Tmpfs { flags, .. }) => flags.nodev = option == "nodev",
+            (("size", value), Source::Tmpfs { size_bytes, .. }) => *size_bytes = Some(size(value)?),
+            (("mode", value), Source::Tmpfs { mode, .. }) => *mode = Some(octal(value)?),
+            _ => return Err(unknown(option)),
+        }
+    }
+    Ok(wanted)
+}
+
+/// `--mount type=TYPE,source=SOURCE,target=DESTINATION,...`.
+///
+/// # Errors
+/// A text for the user.
+pub fn mount(text: &str) -> Result<Wanted, String> {
+    let fields = fields(text);
+    let pairs: Vec<(&str, &str)> = fields.iter().map(|field| field.split_once('=').unwrap_or((field, "true"))).collect();
+    let get = |keys: &[&str]| pairs.iter().rev().find(|(key, _)| keys.contains(key)).map(|(_, value)| *value);
+    let source = match (get(&["type"]).unwrap_or("volume"), get(&["source", "src"]).filter(|source| !source.is_empty())) {
+        ("volume", name) => Source::Volume(name.map(str::to_owned)),
+        ("bind", Some(path)) => Source::Path { path: path.into(), create: false },
+        ("bind", None) => return Err("type=bind needs a source".to_owned()),
+        ("tmpfs", None) => EMPTY_TMPFS,
+        ("tmpfs", Some(_)) => return Err("type=tmpfs has no source".to_owned()),
+        (other, _) => return Err(format!("unknown type {other:?}: write volume, bind or tmpfs")),
+    };
+    let mut wanted = Wanted::new(source, get(&["target", "destination", "dst"]).ok_or("a target is missing")?)?;
+    for (key, value) in pairs {
+        match (key, &mut wanted.source) {
+            ("type" | "source" | "src" | "target" | "destination" | "dst" | "consistency", _) => {}
+            ("readonly" | "ro", _) => wanted.read_only = truth(value)?,
+            ("volume-nocopy", Source::Volume(_)) => wanted.fill = !truth(value)?,
+            ("bind-propagation", Source::Path { .. }) => wanted.propagation = propagation(value).ok_or_else(|| unknown(value))?,
+            ("tmpfs-size", Source::Tmpfs { size_bytes, .. }) => *size_bytes = Some(size(value)?),
+            ("tmpfs-mode", Source::Tmpfs { mode, .. }) => *mode = Some(octal(value)?),
+            _ => return Err(unknown(key)),
+        }
+    }
+    Ok(wanted)
+}
+
+/// The user's mounts, and a new volume at each other place that the image declares as one.
+///
+/// # Errors
+/// Two of the user's have one destination.
+pub fn with_those_of_image(mut all: Vec<Wanted>, declared: &[String]) -> Result<Vec<Wanted>, String> {
+    let taken = |among: &[Wanted], one: &Wanted| among.iter().any(|other| other.destination == one.destination);
+    if let Some(at) = (0..all.len()).find(|at| taken(&all[..*at], &all[*at])) {
+        return Err(format!("duplicate mount point: {}", all[at].destination.display()));
+    }
+    for wanted in declared.iter().filter_map(|place| Wanted::new(Source::Volume(None), &format!("/{place}")).ok()) {
+        if !taken(&all, &wanted) {
+            all.push(wanted);
+        }
+    }
+    Ok(all)
+}
+
+/// What stands between commas; double quotes hold a field together.
+fn fields(text: &str) -> Vec<String> {
+    let mut quoted = false;
+    let ends_field = |letter: char| {
+        quoted ^= letter == '"';
+        letter == ',' && !quoted
+    };
+    text.split(ends_field).filter(|field| !field.is_empty()).map(|field| field.replace('"', "")).collect()
+}
+
+fn propagation(word: &str) -> Option<Propagation> {
+    match word.strip_prefix('r').unwrap_or(word) {
+        "private" => Some(Propagation::Private),
+        "slave" => Some(Propagation::HostToContainer),
+        "shared" => Some(Propagation::Bidirectional),
+        _ => None,
+    }
+}
+
+/// Units are powers of 1,024 however they are written: `64m`, `64M`, `64MB`, `64Mi`.
+fn size(text: &str) -> Result<u64, String> {
+    options::memory(text.to_ascii_lowercase().trim_end_matches(['b', 'i']))
+        .map_err(|_other| format!("{text:?} is no size: write 64m or 1g"))
+}
+
+fn octal(text: &str) -> Result<u32, String> {
+    u32::from_str_radix(text, 8).ok().filter(|mode| *mode <= 0o7777).ok_or_else(|| format!("{text:?} is no mode: write 1777 or 700"))
+}
+
+fn truth(text: &str) -> Result<bool, String> {
+    match text {
+        "true" | "1" => Ok(true),
+        "false" | "0" => Ok(false),
+        _ => Err(format!("{text:?} is neither true nor false")),
+    }
+}
+
+fn unknown(option: &str) -> String {
+    format!("{option:?} is no option of this kind of mount")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at_data(source: Source) -> Wanted {
+        Wanted::new(source, "/data").unwrap()
+    }
+
+    fn path(path: &str, create: bool) -> Wanted {
+        at_data(Source::Path { path: path.into(), create })
+    }
+
+    #[test]
+    fn the_short_form_tells_paths_from_volumes() {
+        assert_eq!(volume("/srv:/data/:ro,z"), Ok(Wanted { read_only: true, ..path("/srv", true) }));
+        assert_eq!(volume(".:/data:rslave"), Ok(Wanted { propagation: Propagation::HostToContainer, ..path(".", true) }));
+        assert_eq!(volume("db:/data:nocopy"), Ok(Wanted { fill: false, ..at_data(Source::Word("db".to_owned())) }));
+        assert_eq!(volume("/data"), Ok(at_data(Source::Volume(None))));
+        for bad in ["data", "/srv:data", ":/data", "/srv:/data:rx", "/srv:/", "a:/b:ro:c"] {
+            assert!(volume(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn the_long_form_names_everything() {
+        assert_eq!(mount("type=bind,\"src=/a,b\",dst=/data,readonly"), Ok(Wanted { read_only: true, ..path("/a,b", false) }));
+        assert_eq!(mount("source=db,target=/data,ro=false"), Ok(at_data(Source::Volume(Some("db".to_owned())))));
+        assert_eq!(mount("type=tmpfs,target=/data,tmpfs-size=64MB,tmpfs-mode=700"), tmpfs("/data:size=65536k,mode=0700"));
+        for bad in ["source=db", "type=bind,target=/a", "type=tmpfs,src=a,dst=/a", "type=nfs,dst=/a", "dst=/a,tmpfs-size=1m", "dst=/a,ro=x"]
+        {
+            assert!(mount(bad).is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn a_tmpfs_runs_no_programs_unless_told() {
+        let flags = |noexec| MountFlags { nosuid: true, nodev: true, noexec };
+        assert_eq!(tmpfs("/data"), Ok(at_data(Source::Tmpfs { size_bytes: None, mode: None, flags: flags(true) })));
+        assert_eq!(tmpfs("/data:exec,size=1m"), Ok(at_data(Source::Tmpfs { size_bytes: Some(1 << 20), mode: None, flags: flags(false) })));
+        assert!(["data", "/a:size=much", "/a:mode=9", "/a:fast"].iter().all(|bad| tmpfs(bad).is_err()));
+    }
+
+    #[test]
+    fn each_place_has_one_mount() {
+        let all = with_those_of_image(vec![path("/srv", true)], &["/data/".to_owned(), "logs".to_owned()]);
+        assert_eq!(all, Ok(vec![path("/srv", true), volume("/logs").unwrap()]));
+        assert_eq!(with_those_of_image(vec![path("/a", true), path("/b", true)], &[]), Err("duplicate mount point: /data".to_owned()));
+    }
+}

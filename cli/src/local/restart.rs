@@ -1,0 +1,96 @@
+//! `--restart`: whether a container that has ended runs again, and when. Decisions only. `Spec:` Docker's "Start containers automatically".
+
+use std::str::FromStr;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
+const PAUSE_MAX: Duration = Duration::from_secs(60);
+/// After a run of this length pauses begin anew.
+const GOOD_RUN: Duration = Duration::from_secs(10);
+
+/// What follows a container's end.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Policy {
+    #[default]
+    No,
+    /// Also one that its user has stopped, once the machine has booted again.
+    Always,
+    UnlessStopped,
+    /// After an exit code other than 0, at most so many times; 0: without end.
+    OnFailure(u32),
+}
+
+impl FromStr for Policy {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let wrong = || format!("{text:?}: write no, always, unless-stopped, on-failure or on-failure:TIMES");
+        match text {
+            "no" => Ok(Self::No),
+            "always" => Ok(Self::Always),
+            "unless-stopped" => Ok(Self::UnlessStopped),
+            "on-failure" => Ok(Self::OnFailure(0)),
+            _ => text.strip_prefix("on-failure:").and_then(|times| times.parse().ok()).map(Self::OnFailure).ok_or_else(wrong),
+        }
+    }
+}
+
+/// What has happened to a container since its user last started it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct History {
+    /// Starts by the policy.
+    pub restarts: u32,
+    /// The pause before the last of them.
+    pub pause: Duration,
+    /// The machine's boot in which it was stopped, or could not be started.
+    pub stopped_in_boot: Option<String>,
+}
+
+/// How long after a run of this length and exit code the next one begins; `None`: there is none.
+pub fn pause(policy: Policy, history: &History, (code, ran): (i32, Duration), boot: &str) -> Option<Duration> {
+    let again = match (policy, history.stopped_in_boot.as_deref()) {
+        (Policy::Always, Some(stopped)) => stopped != boot,
+        (Policy::No, _) | (_, Some(_)) => false,
+        (Policy::Always | Policy::UnlessStopped, None) => true,
+        (Policy::OnFailure(times), None) => code != 0 && (times == 0 || history.restarts < times),
+    };
+    again.then(|| if ran >= GOOD_RUN { FIRST_PAUSE } else { (history.pause * 2).clamp(FIRST_PAUSE, PAUSE_MAX) })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_policy_decides_who_runs_again() {
+        for (policy, code, restarts, stopped, expected) in [
+            ("no", 1, 0, None, false),
+            ("always", 0, 99, None, true),
+            ("always", 0, 0, Some("this"), false),
+            ("always", 0, 0, Some("earlier"), true),
+            ("unless-stopped", 0, 0, None, true),
+            ("unless-stopped", 0, 0, Some("earlier"), false),
+            ("on-failure", 0, 0, None, false),
+            ("on-failure", 1, 99, None, true),
+            ("on-failure", 137, 0, Some("this"), false),
+            ("on-failure:2", 1, 1, None, true),
+            ("on-failure:2", 1, 2, None, false),
+        ] {
+            let history = History { restarts, stopped_in_boot: stopped.map(str::to_owned), ..History::default() };
+            let found = pause(policy.parse().unwrap(), &history, (code, Duration::ZERO), "this");
+            assert_eq!(found.is_some(), expected, "{policy} {code} {history:?}");
+        }
+        assert!(["", "yes", "always:3", "on-failure:-1"].iter().all(|text| text.parse::<Policy>().is_err()));
+    }
+
+    #[test]
+    fn pauses_double_until_a_run_lasts_ten_seconds() {
+        for (before_ms, ran_seconds, expected_ms) in [(0, 0, 100), (100, 9, 200), (51_200, 0, 60_000), (60_000, 10, 100)] {
+            let history = History { pause: Duration::from_millis(before_ms), ..History::default() };
+            let found = pause(Policy::Always, &history, (1, Duration::from_secs(ran_seconds)), "this");
+            assert_eq!(found, Some(Duration::from_millis(expected_ms)));
+        }
+    }
+}

@@ -1,0 +1,46 @@
+//! `trierarch attach`: joins this terminal to a container that runs.
+
+use anyhow::Context as _;
+
+use super::Exit;
+use super::containers::Place;
+use crate::local::engine::{Container, Engine};
+use crate::local::foreground::Joining;
+use crate::local::log::LogReader;
+use crate::local::streams;
+
+/// Arguments of `attach`.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Of a container with -it, Ctrl-P then Ctrl-Q leaves the terminal and lets it run on.")]
+pub struct Args {
+    #[command(flatten)]
+    pub place: Place,
+    /// Do not pass standard input on
+    #[arg(long)]
+    pub no_stdin: bool,
+    /// Pass signals on; with false, Ctrl-C ends only this command
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true", action = clap::ArgAction::Set)]
+    pub sig_proxy: bool,
+    /// The container: its name, its id, or the beginning of its id
+    pub container: String,
+}
+
+/// Shows the container's output from now on.
+///
+/// # Errors
+/// When it does not run; [`Exit`] with its exit code.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let engine = Engine::open(&args.place.data_dir)?;
+    join(&engine, &engine.find(&args.container)?, !args.no_stdin, args.sig_proxy)
+}
+
+/// Stays with a container that another command has started.
+///
+/// # Errors
+/// As [`run`].
+pub fn join(engine: &Engine, container: &Container, stdin: bool, signals: bool) -> anyhow::Result<()> {
+    let spec = &container.running()?.spec;
+    streams::check_terminal(spec.tty, stdin && spec.stdin)?;
+    let log = LogReader::from_now(&engine.log_path(container.id())).context("cannot open the container's log")?;
+    Exit::with(engine.accompany(container, log, Joining { stdin, signals, from_start: false })?)
+}

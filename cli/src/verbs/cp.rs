@@ -1,0 +1,220 @@
+//! `trierarch cp`: files to and from a container, whether it runs or not. It needs no program in there.
+//!
+//! `Spec:` Docker's reference of `cp`, for where a copy lands.
+
+use std::ffi::OsStr;
+use std::fs::File;
+use std::io::{self, ErrorKind};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::path::Path;
+
+use anyhow::{Context as _, bail};
+use nix::fcntl::{OFlag, open};
+use nix::sys::stat::Mode;
+
+use super::containers::Place;
+use crate::local::copy::{self, Owners};
+use crate::local::engine::Engine;
+
+/// Arguments of `cp`.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "\
+Examples:
+  trierarch cp web:/var/log/app.log .     a file out of a container
+  trierarch cp ./site/. web:/srv          what a directory holds, into one
+  trierarch cp web:/srv - | tar t         - is a tar archive on standard input or output
+
+Links are copied as links. Those of a container never lead out of it.")]
+pub struct Args {
+    #[command(flatten)]
+    pub place: Place,
+    /// Keep the owners; otherwise the copies are root's
+    #[arg(short, long)]
+    pub archive: bool,
+    /// If the source is a link, copy what it leads to
+    #[arg(short = 'L', long)]
+    pub follow_link: bool,
+    /// Accepted for scripts: there is no progress to hide
+    #[arg(short, long, hide = true)]
+    pub quiet: bool,
+    /// PATH, CONTAINER:PATH or -
+    pub source: String,
+    /// PATH, CONTAINER:PATH or -
+    pub target: String,
+}
+
+/// Where paths are looked up.
+#[derive(Clone, Copy)]
+enum Side<'a> {
+    Machine,
+    /// Inside this root.
+    Container(BorrowedFd<'a>),
+}
+
+impl Side<'_> {
+    fn open(self, path: &Path, follow: bool) -> io::Result<OwnedFd> {
+        match (self, follow) {
+            (Self::Container(root), true) => copy::open_in(root, path),
+            (Self::Container(root), false) => copy::entry_in(root, path),
+            (Self::Machine, _) => {
+                let last_link = if follow { OFlag::empty() } else { OFlag::O_NOFOLLOW };
+                Ok(open(path, OFlag::O_PATH | OFlag::O_CLOEXEC | last_link, Mode::empty())?)
+            }
+        }
+    }
+}
+
+/// What is at the target.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum There {
+    Nothing,
+    File,
+    Directory,
+}
+
+/// Where a copy goes.
+#[derive(Debug, PartialEq, Eq)]
+enum Landing<'a> {
+    /// Into the target, under this name.
+    Inside(&'a OsStr),
+    /// What the source holds goes into the target.
+    Contents,
+    AsTarget,
+}
+
+/// Copies.
+///
+/// # Errors
+/// When there is no such container or source, or the target cannot take it.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let owners = if args.archive { Owners::Kept } else { Owners::Own };
+    let transfer = |from: (Side<'_>, &str), to: (Side<'_>, &str)| transfer(from, to, args.follow_link, owners);
+    let with_root = |name: &str, work: &(dyn Fn(Side<'_>) -> anyhow::Result<()> + Sync)| {
+        let (engine, lock) = Engine::open_locked(&args.place.data_dir)?;
+        engine.with_root(lock, name, |root| work(Side::Container(root)))
+    };
+    // An archive goes by way of a directory, so that the other end of its pipe, which may be another cp, is waited for without the lock.
+    match (split(&args.source), split(&args.target)) {
+        ((Some(name), from), (None, "-")) => {
+            let between = between()?;
+            let to = (Side::Machine, between.path().to_str().context("TMPDIR is no text")?);
+            with_root(name, &|container| self::transfer((container, from), to, args.follow_link, Owners::Kept))?;
+            pack(between.path()).context("cannot write the archive")
+        }
+        ((None, "-"), (Some(name), to)) => {
+            let between = between()?;
+            let mut archive = tar::Archive::new(io::stdin().lock());
+            archive.set_preserve_permissions(true);
+            archive.set_preserve_ownerships(true);
+            archive.unpack(between.path()).context("cannot read the archive")?;
+            with_root(name, &|container| match container.open(Path::new(to), true) {
+                Ok(target) if copy::is_directory(&target) => copy::contents(File::open(between.path())?.as_fd(), target.as_fd(), owners),
+                _ => bail!("{to} is no directory: an archive needs one"),
+            })
+        }
+        ((Some(name), from), (None, to)) => with_root(name, &|container| transfer((container, from), (Side::Machine, to))),
+        ((None, from), (Some(name), to)) => with_root(name, &|container| transfer((Side::Machine, from), (container, to))),
+        ((None, _), (None, _)) => bail!("one side must be in a container: write CONTAINER:PATH"),
+        ((Some(_), _), (Some(_), _)) => {
+            bail!("one side must be on this machine; between containers: trierarch cp A:PATH - | trierarch cp - B:PATH")
+        }
+    }
+}
+
+/// A directory that nobody else enters, whatever modes an archive gives to it.
+struct Between {
+    path: std::path::PathBuf,
+    _closed: tempfile::TempDir,
+}
+
+impl Between {
+    fn path(&self) -> &Path {
+        &self.path
+    }
+}
+
+fn between() -> anyhow::Result<Between> {
+    let closed = tempfile::tempdir().context("cannot make a temporary directory")?;
+    trierarch_runtime::private::close(closed.path())?;
+    let path = closed.path().join("files");
+    std::fs::create_dir(&path)?;
+    Ok(Between { path, _closed: closed })
+}
+
+fn pack(directory: &Path) -> io::Result<()> {
+    let mut archive = tar::Builder::new(io::BufWriter::new(io::stdout().lock()));
+    archive.follow_symlinks(false);
+    archive.append_dir_all("", directory)?;
+    io::Write::flush(&mut archive.into_inner()?)
+}
+
+/// The container, if any, and the path. What begins like a path is one, whatever it holds.
+fn split(text: &str) -> (Option<&str>, &str) {
+    match text.split_once(':') {
+        Some((container, path)) if !container.is_empty() && !container.starts_with('.') && !container.contains('/') => {
+            (Some(container), path)
+        }
+        _ => (None, text),
+    }
+}
+
+fn transfer((here, from): (Side<'_>, &str), (there, to): (Side<'_>, &str), follow: bool, owners: Owners) -> anyhow::Result<()> {
+    let source = here.open(Path::new(from), follow).with_context(|| format!("cannot find {from}"))?;
+    let target = match there.open(Path::new(to), true) {
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        target => Some(target.with_context(|| format!("cannot open {to}"))?),
+    };
+    let found = target.as_ref().map_or(There::Nothing, |target| if copy::is_directory(target) { There::Directory } else { There::File });
+    // an earlier copy may have brought it from the container
+    if matches!(there, Side::Machine) && found == There::Directory && !copy::is_directory(there.open(Path::new(to), false)?) {
+        bail!("{to} is a link: write {to}/ to copy to where it leads");
+    }
+    match (landing(from, copy::is_directory(&source), to, found).map_err(anyhow::Error::msg)?, &target) {
+        (Landing::Contents, Some(target)) => copy::contents(source.as_fd(), target.as_fd(), owners),
+        (Landing::Inside(name), Some(target)) => copy::entry(source.as_fd(), target.as_fd(), name, owners),
+        _ => {
+            let (Some(above), Some(name)) = (Path::new(to).parent(), Path::new(to).file_name()) else { bail!("cannot find {to}") };
+            let folder = there.open(&Path::new(".").join(above), true).with_context(|| format!("cannot find {}", above.display()))?;
+            copy::entry(source.as_fd(), folder.as_fd(), name, owners)
+        }
+    }
+}
+
+fn landing<'a>(from: &'a str, is_directory: bool, to: &str, there: There) -> Result<Landing<'a>, String> {
+    let name = from.trim_end_matches('/').rsplit('/').next().filter(|name| !matches!(*name, "" | "." | ".."));
+    match (there, is_directory) {
+        (There::Directory, _) => Ok(name.map_or(Landing::Contents, |name| Landing::Inside(OsStr::new(name)))),
+        (There::File, true) => Err(format!("cannot copy a directory onto the file {to}")),
+        (There::Nothing, false) if to.ends_with('/') || to.ends_with("/.") => Err(format!("there is no directory {to}")),
+        (There::Nothing | There::File, _) => Ok(Landing::AsTarget),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_copy_lands_in_a_directory_that_is_there_or_as_the_target() {
+        let inside = |name| Some(Landing::Inside(OsStr::new(name)));
+        for (from, is_directory, to, there, expected) in [
+            ("/a/file", false, "b", There::Nothing, Some(Landing::AsTarget)),
+            ("/a/file", false, "b/", There::Nothing, None),
+            ("/a/file", false, "b", There::File, Some(Landing::AsTarget)),
+            ("/a/file", false, "b", There::Directory, inside("file")),
+            ("/a/dir", true, "b/", There::Nothing, Some(Landing::AsTarget)),
+            ("/a/dir", true, "b", There::File, None),
+            ("/a/dir/", true, "b", There::Directory, inside("dir")),
+            ("/a/dir/.", true, "b", There::Directory, Some(Landing::Contents)),
+            ("/a/..", true, "b", There::Directory, Some(Landing::Contents)),
+            ("/", true, "b", There::Directory, Some(Landing::Contents)),
+        ] {
+            assert_eq!(landing(from, is_directory, to, there).ok(), expected, "{from} {to} {there:?}");
+        }
+    }
+
+    #[test]
+    fn a_path_may_hold_a_colon() {
+        assert_eq!([split("web:/a:b"), split("./a:b"), split("/a:b")], [(Some("web"), "/a:b"), (None, "./a:b"), (None, "/a:b")]);
+    }
+}

@@ -1,0 +1,47 @@
+//! `trierarch kill`: sends containers a signal.
+
+use nix::libc::{SIGKILL, SIGTERM};
+
+use super::containers::{Place, each};
+use crate::local::engine::Engine;
+use crate::local::options;
+
+/// Arguments of `kill`.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "After SIGKILL or its stop signal, a container is not started again by its --restart policy.")]
+pub struct Args {
+    #[command(flatten)]
+    pub place: Place,
+    /// The signal, by name or number
+    #[arg(short, long, value_parser = options::signal, default_value = "KILL")]
+    pub signal: i32,
+    /// The containers: names, ids, or beginnings of ids
+    #[arg(required = true)]
+    pub containers: Vec<String>,
+}
+
+/// Signals the containers; after SIGKILL they have ended on return.
+///
+/// # Errors
+/// When one does not run; the others are signalled nevertheless.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let (mut engine, lock) = Engine::open_locked(&args.place.data_dir)?;
+    let mut killed = Vec::new();
+    let outcome = each(&args.containers, |name| {
+        let container = engine.find(name)?;
+        let is_to_end = [SIGKILL, container.record.spec.stop_signal.unwrap_or(SIGTERM)].contains(&args.signal);
+        if is_to_end && container.is_restarting() {
+            return engine.mark_stopped(&lock, &container);
+        }
+        container.signal(args.signal)?;
+        if is_to_end {
+            engine.mark_stopped(&lock, &container)?;
+        }
+        killed.extend((args.signal == SIGKILL).then_some(container));
+        Ok(())
+    });
+    drop(lock);
+    killed.iter().try_for_each(|container| container.wait(None).map(drop))?;
+    engine.lock()?;
+    outcome
+}

@@ -1,0 +1,42 @@
+//! `trierarch restart`: ends containers and starts them again.
+
+use std::time::Duration;
+
+use super::containers::{Place, each};
+use crate::local::engine::Engine;
+use crate::local::launch::Starter;
+use crate::local::options;
+
+/// Arguments of `restart`.
+#[derive(clap::Args, Debug)]
+pub struct Args {
+    #[command(flatten)]
+    pub place: Place,
+    /// Seconds between the first signal and SIGKILL
+    #[arg(short, long, alias = "timeout", default_value_t = 10)]
+    pub time: u64,
+    /// First signal [default: the image's, else SIGTERM]
+    #[arg(short, long, value_parser = options::signal)]
+    pub signal: Option<i32>,
+    /// The containers: names, ids, or beginnings of ids
+    #[arg(required = true)]
+    pub containers: Vec<String>,
+}
+
+/// Restarts the containers; one that has ended is started.
+///
+/// # Errors
+/// When one cannot be ended or started; the others are restarted nevertheless.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let mut engine = Engine::open(&args.place.data_dir)?;
+    let mut stopped = engine.stop(&args.containers, (args.signal, Duration::from_secs(args.time)), true)?.into_iter();
+    let lock = engine.lock()?;
+    each(&args.containers, |name| {
+        stopped.next().transpose()?;
+        match engine.find(name)? {
+            // named twice, or started by another command
+            container if container.run.is_some() => Ok(()),
+            container => engine.start(&lock, container.record, Starter::Background).map(drop),
+        }
+    })
+}

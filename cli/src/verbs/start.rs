@@ -1,0 +1,50 @@
+//! `trierarch start`: runs containers again that have ended, with all that they have written.
+
+use anyhow::bail;
+
+use super::Exit;
+use super::containers::{Place, each};
+use crate::local::engine::Engine;
+use crate::local::launch::Starter;
+use crate::local::streams;
+
+/// Arguments of `start`.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "A cluster that was stopped goes on with trierarch up.")]
+pub struct Args {
+    #[command(flatten)]
+    pub place: Place,
+    /// Show its output, pass signals on, and end with its exit code
+    #[arg(short, long)]
+    pub attach: bool,
+    /// The same, and pass standard input on
+    #[arg(short, long)]
+    pub interactive: bool,
+    /// The containers: names, ids, or beginnings of ids
+    #[arg(required = true)]
+    pub containers: Vec<String>,
+}
+
+/// Starts the containers; one that runs is fine.
+///
+/// # Errors
+/// When one cannot be started; the others are started nevertheless. With `--attach`, [`Exit`] with the program's exit code.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let (mut engine, lock) = Engine::open_locked(&args.place.data_dir)?;
+    if !args.attach && !args.interactive {
+        return each(&args.containers, |name| match engine.find(name)? {
+            container if container.run.is_some() => Ok(()),
+            container => engine.start(&lock, container.record, Starter::Background).map(drop),
+        });
+    }
+    let [name] = &args.containers[..] else { bail!("only one container can be started and attached to at a time") };
+    let container = engine.find(name)?;
+    if container.run.is_some() {
+        drop(lock);
+        return super::attach::join(&engine, &container, args.interactive, true);
+    }
+    streams::check_terminal(container.record.spec.tty, args.interactive)?;
+    let started = engine.start(&lock, container.record, Starter::Foreground { stdin: args.interactive })?;
+    drop(lock);
+    Exit::with(engine.stay_with(started, args.interactive)?)
+}

@@ -1,0 +1,111 @@
+//! `trierarch stats`: what containers use.
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use trierarch_runtime::Stats;
+
+use super::containers::{Place, print_table};
+use crate::kubectl::clock;
+use crate::local::engine::{Container, Engine};
+use crate::local::options::Network;
+
+/// CPU time is measured over it.
+const PERIOD: Duration = Duration::from_secs(1);
+const HEAD: [&str; 7] = ["CONTAINER ID", "NAME", "CPU %", "MEM USAGE / LIMIT", "MEM %", "NET I/O", "PIDS"];
+
+/// Arguments of `stats`.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "100 % of CPU is one core. Memory is counted without the files that the kernel may drop at once.")]
+pub struct Args {
+    #[command(flatten)]
+    pub place: Place,
+    /// Those that have ended too
+    #[arg(short, long)]
+    pub all: bool,
+    /// Once, not every second
+    #[arg(long)]
+    pub no_stream: bool,
+    /// The containers: names, ids, or beginnings of ids [default: all that run]
+    pub containers: Vec<String>,
+}
+
+/// Shows a table every second.
+///
+/// # Errors
+/// When there is no such container.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    let mut engine = Engine::open(&args.place.data_dir)?;
+    let machine = trierarch_agent::node_status::read_machine(&args.place.data_dir);
+    let machine_bytes = u64::try_from(machine.memory_bytes).unwrap_or(0);
+    loop {
+        let containers = match args.containers.is_empty() {
+            true => engine.list().into_iter().filter(|container| args.all || container.run.is_some()).collect(),
+            false => args.containers.iter().map(|name| engine.find(name)).collect::<anyhow::Result<Vec<_>>>()?,
+        };
+        let (began, before) = (clock::instant(), containers.iter().map(Container::stats).collect::<Vec<_>>());
+        while began.elapsed() < PERIOD {
+            std::thread::park_timeout(PERIOD.saturating_sub(began.elapsed()));
+        }
+        let rows = containers.iter().zip(before).map(|(container, before)| {
+            let [cpu, memory, share, pids] = usage(&before, &container.stats(), began.elapsed(), machine_bytes);
+            let (received, sent) = traffic(&interfaces(container));
+            let network = format!("{} / {}", amount(received, 1000), amount(sent, 1000));
+            [container.id().to_owned(), container.name().to_owned(), cpu, memory, share, network, pids]
+        });
+        if !args.no_stream && std::io::stdout().is_terminal() {
+            // to the top of a cleared screen
+            print!("\x1b[H\x1b[2J");
+        }
+        print_table(HEAD, rows.collect());
+        if args.no_stream {
+            return Ok(());
+        }
+        engine.lock()?;
+    }
+}
+
+/// The cells for CPU, memory, the memory's share of its limit, and processes.
+fn usage(before: &Stats, now: &Stats, elapsed: Duration, machine_bytes: u64) -> [String; 4] {
+    let cpu = Duration::from_nanos(now.cpu_usage_ns.saturating_sub(before.cpu_usage_ns)).as_secs_f64() / elapsed.as_secs_f64();
+    let (used, limit) = (now.memory_working_set_bytes, now.memory_limit_bytes.unwrap_or(machine_bytes).max(1));
+    let percent = |share: f64| format!("{:.2}%", share * 100.0);
+    [percent(cpu), format!("{} / {}", amount(used, 1024), amount(limit, 1024)), percent(used as f64 / limit as f64), now.pids.to_string()]
+}
+
+/// `/proc/net/dev` of a container with a network of its own.
+fn interfaces(container: &Container) -> String {
+    let pid = container.run.as_ref().and_then(|run| run.pid).filter(|_| container.record.network == Network::Private);
+    pid.and_then(|pid| std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()).unwrap_or_default()
+}
+
+/// Bytes received and sent. `Spec:` proc_net(5): eight numbers each, bytes first.
+fn traffic(interfaces: &str) -> (u64, u64) {
+    let line = interfaces.lines().find_map(|line| line.trim_start().strip_prefix("eth0:")).unwrap_or_default();
+    let number = |at: usize| line.split_whitespace().nth(at).and_then(|word| word.parse().ok()).unwrap_or(0);
+    (number(0), number(8))
+}
+
+/// Bytes for people, in steps of 1,000 or 1,024.
+pub fn amount(bytes: u64, step: u32) -> String {
+    let units = if step == 1024 { ["B", "KiB", "MiB", "GiB", "TiB"] } else { ["B", "kB", "MB", "GB", "TB"] };
+    let power = bytes.checked_ilog(step.into()).unwrap_or(0).min(4);
+    let number = format!("{:.2}", bytes as f64 / u64::from(step).pow(power) as f64);
+    format!("{}{}", number.trim_end_matches('0').trim_end_matches('.'), units[power as usize])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn use_is_told_against_one_core_and_the_limit() {
+        let before = Stats { cpu_usage_ns: 1_000_000_000, ..Stats::default() };
+        let now = Stats { cpu_usage_ns: 4_000_000_000, memory_working_set_bytes: 16 << 20, pids: 3, ..Stats::default() };
+        assert_eq!(usage(&before, &now, Duration::from_secs(2), 1 << 30), ["150.00%", "16MiB / 1GiB", "1.56%", "3"]);
+        let limited = Stats { memory_limit_bytes: Some(100 << 20), ..now };
+        assert_eq!(usage(&now, &limited, PERIOD, 1 << 30), ["0.00%", "16MiB / 100MiB", "16.00%", "3"]);
+        assert_eq!(traffic("    lo: 9 1 0 0 0 0 0 0 9 1\n  eth0: 1250 3 0 0 0 0 0 0 42 1\n"), (1250, 42));
+        assert_eq!([amount(0, 1000), amount(1250, 1000)], ["0B", "1.25kB"]);
+    }
+}

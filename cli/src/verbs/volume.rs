@@ -1,0 +1,149 @@
+//! `trierarch volume`: directories that outlive the containers of `run`.
+
+use std::io::Write as _;
+use std::path::PathBuf;
+
+use anyhow::{Context as _, bail};
+use serde_json::json;
+
+use super::containers::{each, print_table};
+use crate::local::engine::Engine;
+use crate::local::filter::{self, Filter};
+use crate::local::options;
+
+/// Arguments of `volume`.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "trierarch run -v NAME:/data makes a volume too. Those of a cluster are seen with kubectl get pv.")]
+pub struct Args {
+    /// Where containers are kept
+    #[arg(long, global = true, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
+    pub data_dir: PathBuf,
+    #[command(subcommand)]
+    pub action: Action,
+}
+
+#[derive(clap::Subcommand, Debug)]
+pub enum Action {
+    /// List volumes
+    #[command(alias = "list")]
+    Ls {
+        /// Names only
+        #[arg(short, long)]
+        quiet: bool,
+        /// Only those with label=KEY[=VALUE], name=PART or dangling=true|false (may be given several times)
+        #[arg(short, long, value_parser = |text: &str| filter::parse(text, &["label", "name", "dangling"]))]
+        filter: Vec<Filter>,
+    },
+    /// Make a volume, unless it is there
+    Create {
+        /// KEY=VALUE (may be given several times)
+        #[arg(long, value_parser = options::label)]
+        label: Vec<(String, String)>,
+        /// [default: one is made up]
+        name: Option<String>,
+    },
+    /// Remove volumes that no container has, with all that is in them
+    #[command(alias = "remove")]
+    Rm {
+        /// One that is not there is no error
+        #[arg(short, long)]
+        force: bool,
+        #[arg(required = true)]
+        names: Vec<String>,
+    },
+    /// Describe volumes as JSON
+    Inspect {
+        /// A Go template instead of all the JSON
+        #[arg(short, long)]
+        format: Option<String>,
+        #[arg(required = true)]
+        names: Vec<String>,
+    },
+    /// Remove the volumes with made-up names that no container has
+    Prune {
+        /// Named ones too
+        #[arg(short, long)]
+        all: bool,
+        /// Do not ask
+        #[arg(short, long)]
+        force: bool,
+        /// Only those with label=KEY[=VALUE] (may be given several times)
+        #[arg(long, value_parser = |text: &str| filter::parse(text, &["label"]))]
+        filter: Vec<Filter>,
+    },
+}
+
+/// Does it.
+///
+/// # Errors
+/// When there is no such volume, or a container has it.
+pub fn run(args: &Args) -> anyhow::Result<()> {
+    match args.action {
+        Action::Create { .. } => crate::data_dir::ready(&std::path::absolute(&args.data_dir)?)?,
+        Action::Prune { all, force: false, .. } if !agreed(all)? => return Ok(()),
+        _ => {}
+    }
+    let (engine, _lock) = Engine::open_locked(&args.data_dir)?;
+    let volumes = engine.volumes();
+    let find = |name: &str| volumes.get(name).with_context(|| format!("no such volume: {name}"));
+    match &args.action {
+        Action::Ls { quiet, filter } => {
+            let names = passing(&engine, filter).into_iter().map(|volume| volume.name);
+            match quiet {
+                true => names.for_each(|name| println!("{name}")),
+                false => print_table(["DRIVER", "VOLUME NAME"], names.map(|name| ["local".to_owned(), name]).collect()),
+            }
+            Ok(())
+        }
+        Action::Create { label, name } => {
+            volumes.ensure(name.as_deref(), label.iter().cloned().collect()).map(|volume| println!("{}", volume.name))
+        }
+        Action::Rm { force, names } => each(names, |name| match (find(name), engine.users_of(name)) {
+            (Err(_), _) if *force => Ok(()),
+            (Ok(_), users) if !users.is_empty() => bail!("volume {name} is in use: remove {} first", users.join(", ")),
+            (volume, _) => volumes.remove(&volume?.name),
+        }),
+        Action::Inspect { format, names } => {
+            let described = names.iter().map(|name| {
+                let volume = find(name)?;
+                Ok(json!({
+                    "Name": volume.name, "CreatedAt": volume.created_at, "Labels": volume.labels, "Mountpoint": volume.path,
+                    "Driver": "local", "Scope": "local",
+                }))
+            });
+            super::inspect::show(format.as_deref(), described.collect())
+        }
+        Action::Prune { all, filter, .. } => {
+            let mut freed_bytes = 0;
+            for volume in passing(&engine, filter) {
+                if (*all || volume.anonymous) && engine.users_of(&volume.name).is_empty() {
+                    freed_bytes += trierarch_runtime::trees::used_bytes(&volume.path);
+                    volumes.remove(&volume.name)?;
+                    println!("{}", volume.name);
+                }
+            }
+            println!("Total reclaimed space: {}", super::stats::amount(freed_bytes, 1000));
+            Ok(())
+        }
+    }
+}
+
+fn passing(engine: &Engine, filters: &[Filter]) -> Vec<crate::local::volumes::Volume> {
+    let mut all = engine.volumes().list();
+    all.retain(|volume| {
+        filter::passes(filters, &volume.labels, |key, value| match key {
+            "name" => volume.name.contains(value),
+            _ => engine.users_of(&volume.name).is_empty() == matches!(value, "true" | "1"),
+        })
+    });
+    all
+}
+
+fn agreed(all: bool) -> anyhow::Result<bool> {
+    let which = if all { "all volumes" } else { "the volumes with made-up names" };
+    eprint!("This removes {which} that no container has, with all that is in them. Go on? [y/N] ");
+    std::io::stderr().flush()?;
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer)?;
+    Ok(matches!(answer.trim().to_ascii_lowercase().as_str(), "y" | "yes"))
+}
