@@ -42,6 +42,7 @@ fn main() -> Result<ExitCode> {
         workloads::daemons_and_stateful_pods_roll_forth_and_back,
         workloads::load_is_measured_and_scaled_for,
         workloads::an_image_with_common_quirks_becomes_ready,
+        workloads::containers_are_told_before_they_are_killed,
         workloads::admission_checks_types_and_audits,
         traffic::policies_hold_from_the_first_packet_and_for_open_connections,
         traffic::a_site_answers_through_rollout_scaling_and_drain,

@@ -86,7 +86,39 @@ pub(crate) fn an_image_with_common_quirks_becomes_ready(scene: &Scene<'_>) -> Re
     let mut own = scene.cluster.trierarch(&run.split(' ').collect::<Vec<_>>());
     let said = succeed(own.arg("echo one; cat; echo two").env("KUBECONFIG", scene.cluster.data_dir().join("kubeconfig")))?;
     ensure!(said.split_whitespace().eq(["one", "two"]), "{said}");
+    // it writes all the time while the client reads its log and attaches
+    let mut own = scene.cluster.trierarch(&run.split(' ').collect::<Vec<_>>());
+    let script = "exec 3<&0; cat <&3 >/dev/null & i=0; while kill -0 $! 2>/dev/null; do echo $((i += 1)); usleep 500; done; echo $i lines";
+    let said = succeed(own.arg(script).env("KUBECONFIG", scene.cluster.data_dir().join("kubeconfig")))?;
+    let count = said.lines().count().saturating_sub(1);
+    ensure!(said.lines().eq((1..=count).map(|number| number.to_string()).chain([format!("{count} lines")])), "{said}");
     Ok(())
+}
+
+pub(crate) fn containers_are_told_before_they_are_killed(scene: &Scene<'_>) -> Result<()> {
+    let with = |script: &str, grace: u32, hook: &str| {
+        let mut pod = pod("a", script, json!({"restartPolicy": "Never"}));
+        pod["spec"]["terminationGracePeriodSeconds"] = grace.into();
+        pod["spec"]["containers"][0]["lifecycle"] = json!({"postStart": {"exec": {"command": ["sh", "-c", hook]}}});
+        pod
+    };
+    let (listens, listening) =
+        ("trap 'exit 7' TERM; touch /tmp/up; while :; do usleep 50000; done", "until test -e /tmp/up; do usleep 9999; done");
+    let code = |pod: &str| format!("get pod {pod} -o jsonpath=<{{.status.containerStatuses[0].state.terminated.exitCode}}>");
+    // it ignores the signal, and would end by itself within the usual grace period
+    scene.put("v1 Pod hooked", with("sleep 25", 1, "false"))?;
+    scene.put("v1 Pod hasty", with(listens, 0, &format!("{listening}; false")))?;
+    scene.put("v1 Pod stuck", with(listens, 30, "sleep 999"))?;
+    let mut full = with(listens, 30, &format!("{listening}; head -c 3000000 /dev/zero >/tmp/file"));
+    full["spec"]["containers"][0]["resources"] = json!({"limits": {"ephemeral-storage": "1Mi"}});
+    let roomy = json!({"name": "d", "image": "shop:1", "command": ["true"], "resources": {"limits": {"ephemeral-storage": "9Mi"}}});
+    full["spec"]["containers"] = json!([full["spec"]["containers"][0], roomy]);
+    scene.put("v1 Pod full", full)?;
+    scene.shows(&code("hooked"), "<137>")?;
+    scene.shows(&code("hasty"), "<7>")?;
+    scene.shows(&code("full"), "<7>")?;
+    scene.shows("get pod full -o jsonpath={.status.message}", "Container c exceeded its local ephemeral storage limit \"1Mi\"")?;
+    scene.run("delete pod stuck --timeout=60s").map(drop)
 }
 
 pub(crate) fn admission_checks_types_and_audits(scene: &Scene<'_>) -> Result<()> {
