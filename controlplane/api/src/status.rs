@@ -88,6 +88,8 @@ pub struct ApiError {
     pub retry_after_seconds: Option<u32>,
     /// For the log only.
     pub detail: String,
+    /// `metadata.continue`: how to go on with a list whose pages can agree with each other no more.
+    pub continue_token: Option<Box<str>>,
 }
 
 impl ApiError {
@@ -103,6 +105,7 @@ impl ApiError {
             causes: Vec::new(),
             retry_after_seconds: None,
             detail: String::new(),
+            continue_token: None,
         }
     }
 
@@ -240,6 +243,9 @@ impl ApiError {
             "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
             "message": self.message, "reason": self.reason.as_str(), "code": self.reason.code(),
         });
+        if let Some(token) = &self.continue_token {
+            status["metadata"]["continue"] = json!(token);
+        }
         if self.reason == Reason::Unknown
             && let Some(status) = status.as_object_mut()
         {

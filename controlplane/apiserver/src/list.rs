@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use trierarch_api::{ApiError, FieldSelector, IndexTerm, Kind, LabelSelector, Object, ObjectKey, Path, Problems, Snapshot as _};
-use trierarch_raft::Record;
+use trierarch_raft::{Record, StoreError};
 
 use crate::call::{Admitted, Answer};
 use crate::heavy::HEAVY_BYTES;
@@ -94,20 +94,39 @@ fn unknown_field(kind: &Kind, field: &str) -> String {
 pub struct Continue {
     #[serde(rename = "v")]
     version: String,
-    /// The revision of the first page.
+    /// The revision of the first page; 0: the pages from here on are of whatever is current then.
     #[serde(rename = "rv")]
     pub revision: u64,
     /// The last key of the page before, below the resource.
     #[serde(rename = "start")]
     pub after: String,
+    /// When the first page was made, in seconds since 1970. Tokens of older masters do not say.
+    #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<i64>,
 }
 
 const TOKEN_VERSION: &str = "meta.k8s.io/v1";
+/// For so long the pages of a list agree with each other, as upstream promises. History is kept for longer, but each later page has more of it to undo.
+const TOKEN_SECONDS: i64 = 300;
 
 impl Continue {
     /// A position.
     pub fn new(revision: u64, after: &str) -> Self {
-        Self { version: TOKEN_VERSION.to_owned(), revision, after: after.to_owned() }
+        Self { version: TOKEN_VERSION.to_owned(), revision, after: after.to_owned(), since: None }
+    }
+
+    /// Whether it is too old to be answered from the past. While nothing is written there is no past.
+    fn has_expired(&self, current_revision: u64, now_seconds: i64) -> bool {
+        self.revision != current_revision && self.since.is_some_and(|since| now_seconds.saturating_sub(since) > TOKEN_SECONDS)
+    }
+
+    /// 410, with a token that goes on at the same key.
+    fn expired(&self) -> ApiError {
+        let message = "The provided continue parameter is too old to display a consistent list result. You can start a new list without the \
+                       continue parameter, or use the continue token in this response to retrieve the remainder of the results. Continuing with \
+                       the provided token results in an inconsistent list - objects that were created, modified, or deleted between the time the \
+                       first chunk was returned and now may show up in the list.";
+        ApiError { continue_token: Some(Self::new(0, &self.after).encode().into()), ..ApiError::expired(message) }
     }
 
     /// The token as clients carry it.
@@ -143,6 +162,8 @@ struct Source {
     /// Other records than the snapshot has: of the past, or in another version.
     past: Option<Vec<Arc<Record>>>,
     after: Option<Bytes>,
+    /// [`Continue::since`], if this is not the first page.
+    since: Option<i64>,
 }
 
 /// All that an answer follows from.
@@ -214,7 +235,8 @@ impl Question {
         let mut list_meta = json!({ "resourceVersion": self.source.revision.to_string() });
         if let Some(last) = page.last_key.filter(|_| page.more) {
             let after = String::from_utf8_lossy(last.strip_prefix(&self.whole[..]).unwrap_or(&last)).into_owned();
-            list_meta["continue"] = json!(Continue::new(self.source.revision, &after).encode());
+            let since = self.source.since.unwrap_or_else(|| crate::clock::now().as_second());
+            list_meta["continue"] = json!(Continue { since: Some(since), ..Continue::new(self.source.revision, &after) }.encode());
             if let Some(remaining) = page.remaining.filter(|remaining| *remaining > 0) {
                 list_meta["remainingItemCount"] = json!(remaining);
             }
@@ -238,10 +260,7 @@ async fn source(admitted: &Admitted<'_>, prefix: &Bytes, whole: &Bytes) -> Resul
                 problems.forbidden(at, "resourceVersionMatch is forbidden when continue is provided");
             }));
         }
-        let token = Continue::decode(token)?;
-        let mut after = whole.to_vec();
-        after.extend_from_slice(token.after.as_bytes());
-        return at(admitted, prefix, token.revision, Some(Bytes::from(after))).await;
+        return continued(admitted, prefix, whole, &Continue::decode(token)?).await;
     }
     match (version, matching) {
         ("", "") => {
@@ -255,7 +274,10 @@ async fn source(admitted: &Admitted<'_>, prefix: &Bytes, whole: &Bytes) -> Resul
             Err(invalid(|at, problems| problems.forbidden(at, "resourceVersionMatch \"exact\" is forbidden for resourceVersion \"0\"")))
         }
         ("0", _) => Ok(present(admitted.server.snapshot())),
-        (version, "Exact") => at(admitted, prefix, parse_version(version)?, None).await,
+        (version, "Exact") => {
+            let revision = parse_version(version)?;
+            at(admitted, prefix, read::at_least(admitted, revision).await?, revision).await.map_err(|error| store_error(&error))
+        }
         (version, "" | "NotOlderThan") => Ok(present(read::at_least(admitted, parse_version(version)?).await?)),
         (_, other) => Err(invalid(|at, problems| problems.not_supported(at, other, &["Exact", "NotOlderThan", ""]))),
     }
@@ -273,21 +295,29 @@ fn invalid(complain: impl FnOnce(&Path, &mut Problems)) -> ApiError {
 }
 
 fn present(snapshot: StoreSnapshot) -> Source {
-    Source { revision: snapshot.revision(), snapshot, past: None, after: None }
+    Source { revision: snapshot.revision(), snapshot, past: None, after: None, since: None }
 }
 
-async fn at(admitted: &Admitted<'_>, prefix: &Bytes, revision: u64, after: Option<Bytes>) -> Result<Source, ApiError> {
-    let snapshot = read::at_least(admitted, revision).await?;
-    if snapshot.revision() == revision {
-        return Ok(Source { snapshot, revision, past: None, after });
+async fn continued(admitted: &Admitted<'_>, prefix: &Bytes, whole: &Bytes, token: &Continue) -> Result<Source, ApiError> {
+    let after = Some(Bytes::from([whole, token.after.as_bytes()].concat()));
+    if token.revision == 0 {
+        return Ok(Source { after, ..present(admitted.server.fresh_snapshot(admitted.deadline).await?) });
     }
-    let past = admitted.server.store.range_at(prefix, revision).await.map_err(|error| match error {
-        trierarch_raft::StoreError::Compacted { .. } if after.is_some() => ApiError::expired(
-            "The provided continue parameter is too old to display a consistent list result. You must start a new list without the continue parameter.",
-        ),
-        other => store_error(&other),
-    })?;
-    Ok(Source { snapshot, revision, past: Some(past), after })
+    let snapshot = read::at_least(admitted, token.revision).await?;
+    if token.has_expired(snapshot.revision(), crate::clock::now().as_second()) {
+        return Err(token.expired());
+    }
+    match at(admitted, prefix, snapshot, token.revision).await {
+        Ok(source) => Ok(Source { after, since: token.since, ..source }),
+        Err(StoreError::Compacted { .. }) => Err(token.expired()),
+        Err(other) => Err(store_error(&other)),
+    }
+}
+
+/// What there was at a revision that is no later than the snapshot's.
+async fn at(admitted: &Admitted<'_>, prefix: &Bytes, snapshot: StoreSnapshot, revision: u64) -> Result<Source, StoreError> {
+    let past = if snapshot.revision() == revision { None } else { Some(admitted.server.store.range_at(prefix, revision).await?) };
+    Ok(Source { revision, past, ..present(snapshot) })
 }
 
 struct Page {
@@ -352,5 +382,12 @@ mod tests {
         assert_eq!(Continue::decode(&token.encode()), Ok(token));
         assert!(Continue::decode("???").is_err());
         assert!(Continue::decode(&URL_SAFE_NO_PAD.encode(r#"{"v":"meta.k8s.io/v9","rv":1,"start":"x"}"#)).is_err());
+    }
+
+    #[test]
+    fn a_token_expires_after_five_minutes_in_which_something_was_written() {
+        let token = Continue { since: Some(1000), ..Continue::new(42, "a") };
+        assert_eq!([token.has_expired(43, 1300), token.has_expired(43, 1301), token.has_expired(42, 9000)], [false, true, false]);
+        assert!(!Continue::new(42, "a").has_expired(43, 9000), "that of an older master lasts as long as the history");
     }
 }

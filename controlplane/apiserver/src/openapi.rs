@@ -1,7 +1,8 @@
 //! OpenAPI documents, made from the rows.
 
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use serde_json::{Map, json};
@@ -19,16 +20,23 @@ const GNOSTIC: &str = "application/com.github.proto-openapi.spec.v2.v1.0+protobu
 /// An older name of it, which is no valid media type.
 const GNOSTIC_OLD: &str = "application/com.github.proto-openapi.spec.v2@v1.0+protobuf";
 
-fn answer(admitted: &Admitted<'_>, document: &Document) -> Answer {
+/// How long a client may keep a document whose address changes with it.
+const KEPT: jiff::SignedDuration = jiff::SignedDuration::from_hours(365 * 24);
+
+/// `address_hash`: what the index has for this document.
+fn answer(admitted: &Admitted<'_>, document: &Document, address_hash: Option<&str>) -> Answer {
     let tag = format!("\"{}\"", document.hash);
-    if admitted.call.headers.get("if-none-match").is_some_and(|known| known == tag) {
-        return Answer::full(304, document.media, Bytes::new()).header("etag", tag);
+    let answer = match admitted.call.headers.get("if-none-match").is_some_and(|known| known == tag) {
+        true => Answer::full(304, document.media, Bytes::new()),
+        false => Answer::shared(200, document.media, document.bytes.clone()),
+    };
+    let answer = answer.header("etag", tag).header("vary", "Accept");
+    if !admitted.options.get("hash").is_some_and(|hash| hash == document.hash || Some(hash) == address_hash) {
+        return answer.header("cache-control", "no-cache, private");
     }
-    let immutable = admitted.options.get("hash").is_some_and(|hash| hash == document.hash);
-    Answer::shared(200, document.media, document.bytes.clone())
-        .header("etag", tag)
-        .header("vary", "Accept")
-        .header("cache-control", if immutable { "public, immutable" } else { "no-cache, private" })
+    // kubectl's cache does not know `immutable`
+    let expires = (crate::clock::now() + KEPT).strftime("%a, %d %b %Y %H:%M:%S GMT").to_string();
+    answer.header("cache-control", "public, immutable").header("expires", expires)
 }
 
 /// `/openapi/v2`
@@ -49,7 +57,7 @@ pub(crate) fn v2(admitted: &Admitted<'_>) -> Result<Answer, ApiError> {
         None => return Err(negotiate::not_acceptable()),
     };
     let document = document.ok_or_else(ApiError::no_such_path)?;
-    Ok(answer(admitted, &document))
+    Ok(answer(admitted, &document, None))
 }
 
 /// Changes with any of these rows.
@@ -61,11 +69,24 @@ fn stamp(rows: &[Arc<Kind>]) -> u64 {
     hasher.finish()
 }
 
-/// `/openapi/v3`: the documents there are. Every `kubectl apply` asks, so none is made for it; clients keep them by their `ETag`.
+/// Changes with all that the document of these rows is made from, so that it need not be made for its address: the program, and definitions, which
+/// another cluster at the same address may have with the same versions.
+fn address_hash(rows: &[Arc<Kind>]) -> String {
+    static PROGRAM: LazyLock<Option<(u64, SystemTime)>> =
+        LazyLock::new(|| std::fs::metadata("/proc/self/exe").and_then(|file| Ok((file.len(), file.modified()?))).ok());
+    let mut hasher = DefaultHasher::new();
+    (env!("CARGO_PKG_VERSION"), *PROGRAM, stamp(rows)).hash(&mut hasher);
+    for custom in rows.iter().filter_map(|row| row.custom.as_ref()) {
+        custom.definition.uid.hash(&mut hasher);
+    }
+    format!("{:016X}", hasher.finish())
+}
+
+/// `/openapi/v3`: the documents there are. Every `kubectl apply` asks, so none is made for it.
 pub(crate) fn v3_index(server: &ApiServer) -> Result<Answer, ApiError> {
     let mut paths = Map::new();
     for (path, group, _) in openapi::v3_paths(&server.registry) {
-        let url = format!("/openapi/v3/{path}?hash={:016X}", stamp(&server.registry.of_group(&group)));
+        let url = format!("/openapi/v3/{path}?hash={}", address_hash(&server.registry.of_group(&group)));
         paths.insert(path, json!({ "serverRelativeURL": url }));
     }
     for ((group, version), _) in crate::aggregation::documents::versions(server).into_iter().filter(|(_, is_available)| *is_available) {
@@ -79,9 +100,8 @@ pub(crate) fn v3(admitted: &Admitted<'_>, path: &str) -> Result<Answer, ApiError
     let server = admitted.server;
     let found = openapi::v3_paths(&server.registry).into_iter().find(|(known, _, _)| known == path);
     let (_, group, version) = found.ok_or_else(ApiError::no_such_path)?;
-    let document = server
-        .documents
-        .get(stamp(&server.registry.of_group(&group)), path, || openapi::v3(&server.registry, &group, &version))
-        .ok_or_else(ApiError::no_such_path)?;
-    Ok(answer(admitted, &document))
+    let rows = server.registry.of_group(&group);
+    let document =
+        server.documents.get(stamp(&rows), path, || openapi::v3(&server.registry, &group, &version)).ok_or_else(ApiError::no_such_path)?;
+    Ok(answer(admitted, &document, Some(&address_hash(&rows))))
 }

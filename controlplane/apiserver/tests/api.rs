@@ -85,6 +85,23 @@ async fn objects_live_and_die() {
     assert_eq!(second["metadata"]["resourceVersion"], first["metadata"]["resourceVersion"]);
     assert_eq!(second["items"][0]["metadata"]["name"], "zzz", "the second page is of the first one's time: {second}");
 
+    // one who comes back late is told so, and may go on in the present
+    let token = trierarch_apiserver::list::Continue::decode(token).expect("a token");
+    let mut late = token.clone();
+    late.since = token.since.map(|since| since - 301);
+    let (code, expired) = client.get(&format!("{MAPS}?limit=2&continue={}", late.encode())).await;
+    assert_eq!((code, expired["reason"].as_str()), (410, Some("Expired")), "{expired}");
+    client.post(MAPS, map("yyy", "4")).await;
+    let (_, rest) = client.get(&format!("{MAPS}?continue={}", expired["metadata"]["continue"].as_str().expect("a new token"))).await;
+    assert_eq!((rest["items"].as_array().map(Vec::len), &rest["items"][0]["metadata"]["name"]), (Some(1), &json!("yyy")), "{rest}");
+
+    // a document is kept for good under the address that the index gives, and under no other
+    let (_, index) = client.get("/openapi/v3").await;
+    let address = index["paths"]["apis/coordination.k8s.io/v1"]["serverRelativeURL"].as_str().expect("an address");
+    let (kept, other) = (client.raw("GET", address, &[], "").await, client.raw("GET", &format!("{address}0"), &[], "").await);
+    assert!(kept.headers()["cache-control"] == "public, immutable" && kept.headers()["expires"].as_bytes().ends_with(b" GMT"));
+    assert!(other.headers()["cache-control"] == "no-cache, private" && !other.headers().contains_key("expires"));
+
     // selectors
     let (_, selected) = client.get(&format!("{MAPS}?labelSelector=a%3D2")).await;
     assert_eq!(selected["items"].as_array().map(Vec::len), Some(1), "{selected}");
