@@ -1,9 +1,11 @@
 //! What `apply` sends: the difference between the new file and the live object, and the fields that the last file had and the new one lacks.
 //!
 //! `Spec:` strategic merge patch for kinds whose schema is known, JSON merge patch (RFC 7386) for all others.
+//!
+//! A strategic patch names an item by one member, so it cannot tell port 53 of TCP from that of UDP. Such a list is merged here, and sent whole.
 
 use serde_json::{Map, Value, json};
-use trierarch_api::schema::{self, Field, Schema};
+use trierarch_api::schema::{self, Field, ListType, Schema};
 
 /// The schema of a built-in kind; `None` for one that the server alone knows.
 pub fn schema_of(group: &str, version: &str, kind: &str) -> Option<std::sync::Arc<Schema>> {
@@ -18,6 +20,15 @@ pub fn patch(schema: Option<&Schema>, original: &Value, modified: &Value, curren
     let (original, modified, current) =
         (original.as_object().unwrap_or(&empty), modified.as_object().unwrap_or(&empty), current.as_object().unwrap_or(&empty));
     Value::Object(maps(schema, original, modified, current))
+}
+
+/// Whether a patch replaces a list that others may have added to since it was read.
+pub fn replaces_a_list(patch: &Value) -> bool {
+    match patch {
+        Value::Object(members) => members.values().any(replaces_a_list),
+        Value::Array(items) => items.iter().any(|item| item["$patch"] == "replace" || replaces_a_list(item)),
+        _ => false,
+    }
 }
 
 type Members = Map<String, Value>;
@@ -80,6 +91,16 @@ fn lists(key: &str, field: &Field, original: &[Value], modified: &[Value], curre
         schema::Type::List(item) => item.schema(),
         _ => None,
     };
+    let repeats =
+        |list: &[Value]| list.iter().enumerate().any(|(at, item)| list[..at].iter().any(|other| other[merge_key] == item[merge_key]));
+    if [original, modified, current].into_iter().any(repeats) {
+        let mut merged = merged(field, below.map(AsRef::as_ref), original, modified, current);
+        if merged != current {
+            merged.push(json!({"$patch": "replace"}));
+            out.insert(key.to_owned(), Value::Array(merged));
+        }
+        return;
+    }
     let find = |list: &[Value], name: &Value| list.iter().find(|item| item[merge_key] == *name).cloned();
     let empty = Map::new();
     let mut items = Vec::new();
@@ -115,6 +136,44 @@ fn lists(key: &str, field: &Field, original: &[Value], modified: &[Value], curre
     if !items.is_empty() {
         out.insert(key.to_owned(), Value::Array(items));
     }
+}
+
+/// What tells an item from the others: all of its list's keys, and how many before it have the same.
+fn identities(field: &Field, schema: Option<&Schema>, list: &[Value]) -> Vec<(Vec<Value>, usize)> {
+    let keys = match &field.list {
+        ListType::Map(keys) => keys.as_slice(),
+        ListType::Atomic | ListType::Set => field.merge_key.as_slice(),
+    };
+    let mut found: Vec<(Vec<Value>, usize)> = Vec::new();
+    for item in list {
+        let member = |key: &str| item.get(key).filter(|value| !value.is_null()).or_else(|| schema?.field(key)?.default.as_ref()).cloned();
+        let values: Vec<Value> = keys.iter().map(|key| member(key).unwrap_or_default()).collect();
+        let before = found.iter().filter(|(other, _)| *other == values).count();
+        found.push((values, before));
+    }
+    found
+}
+
+/// The list as it is to be: the file's items in the file's order, with what others have set in them, and the items of others where they stand.
+fn merged(field: &Field, schema: Option<&Schema>, original: &[Value], modified: &[Value], current: &[Value]) -> Vec<Value> {
+    let [were, wanted, are] = [original, modified, current].map(|list| identities(field, schema, list));
+    let mut ours = modified.iter().zip(&wanted).map(|(new, identity)| {
+        let place = |identities: &[_]| identities.iter().position(|other| other == identity);
+        let (Some(live), Some(schema)) = (place(&are).map(|at| &current[at]), schema) else { return new.clone() };
+        let change = patch(Some(schema), place(&were).map_or(&Value::Null, |at| &original[at]), new, live);
+        // what is no item of this list is for the server to refuse
+        trierarch_api::merge::strategic::apply(schema, live, &change).unwrap_or_else(|_unfit| new.clone())
+    });
+    let mut merged = Vec::new();
+    for (live, identity) in current.iter().zip(&are) {
+        if wanted.contains(identity) {
+            merged.extend(ours.next());
+        } else if !were.contains(identity) {
+            merged.push(live.clone());
+        }
+    }
+    merged.extend(ours);
+    merged
 }
 
 fn sets(key: &str, original: &[Value], modified: &[Value], current: &[Value], out: &mut Members) {
@@ -211,5 +270,37 @@ mod tests {
         let result = trierarch_api::merge::strategic::apply(&schema, &old, &change).expect("it applies");
         assert_eq!(result, new);
         assert_eq!(patch(Some(&schema), &new, &new, &result), json!({}));
+    }
+
+    /// What a list becomes on the server when a file has changed it; applying it again must find nothing to do.
+    fn applied(kind: &str, list: &str, original: &Value, modified: &Value, current: &Value) -> Value {
+        let schema = schema_of("", "v1", kind).expect("a built-in kind");
+        let [original, modified, current] = [original, modified, current].map(|items| json!({"spec": {list: items}}));
+        let change = patch(Some(&schema), &original, &modified, &current);
+        assert!(replaces_a_list(&change), "{change}");
+        let result = trierarch_api::merge::strategic::apply(&schema, &current, &change).expect("it applies");
+        assert_eq!(patch(Some(&schema), &modified, &modified, &result), json!({}));
+        result["spec"][list].clone()
+    }
+
+    #[test]
+    fn a_port_of_two_protocols_is_two_ports() {
+        let (tcp, udp) = (json!({"name": "tcp", "port": 53}), json!({"name": "udp", "port": 53, "protocol": "UDP"}));
+        let live_tcp = json!({"name": "tcp", "port": 53, "protocol": "TCP", "nodePort": 30053});
+        let theirs = json!({"name": "metrics", "port": 9153, "protocol": "TCP"});
+        let ports = |original: Value, modified: Value, current: Value| applied("Service", "ports", &original, &modified, &current);
+        assert_eq!(ports(json!([tcp]), json!([udp, tcp]), json!([theirs, live_tcp])), json!([theirs, udp, live_tcp]), "added");
+        assert_eq!(ports(json!([udp, tcp]), json!([tcp]), json!([udp, live_tcp, theirs])), json!([live_tcp, theirs]), "removed");
+        let moved = json!({"name": "udp", "port": 53, "protocol": "UDP", "targetPort": 5353});
+        assert_eq!(ports(json!([tcp, udp]), json!([tcp, moved]), json!([live_tcp, udp])), json!([live_tcp, moved]), "changed");
+    }
+
+    #[test]
+    fn other_lists_whose_items_share_a_key_lose_none() {
+        let spread = |when: &str, skew: u32| json!({"topologyKey": "zone", "whenUnsatisfiable": when, "maxSkew": skew});
+        let (old, new) = (json!([spread("DoNotSchedule", 3)]), json!([spread("ScheduleAnyway", 1), spread("DoNotSchedule", 3)]));
+        assert_eq!(applied("Pod", "topologySpreadConstraints", &old, &new, &old), new);
+        let container = |values: &[&str]| json!([{"name": "a", "env": values.iter().map(|value| json!({"name": "X", "value": value})).collect::<Vec<_>>()}]);
+        assert_eq!(applied("Pod", "containers", &container(&["1", "2"]), &container(&["2"]), &container(&["1", "2"])), container(&["2"]));
     }
 }

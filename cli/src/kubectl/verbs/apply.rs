@@ -184,11 +184,11 @@ async fn apply_one(
         return server_side(session, args, dry_run, target, &given).await;
     }
     if target.name.is_empty() {
-        let prefix = given.object["metadata"]["generateName"].as_str().unwrap_or_default();
-        bail!(
-            "error when retrieving current configuration of:\nfrom server for: {:?}: from {prefix}: cannot use generate name with apply",
-            given.source
-        );
+        let problem = match given.object["metadata"]["generateName"].as_str() {
+            Some(prefix) => format!("from {prefix}: cannot use generate name with apply"),
+            None => "resource name may not be empty".to_owned(),
+        };
+        bail!("error when retrieving current configuration of:\nfrom server for: {:?}: {problem}", given.source);
     }
     let manager = args.field_manager.as_deref().unwrap_or("kubectl-client-side-apply");
     let validation = args.validate.parse()?;
@@ -224,7 +224,7 @@ async fn apply_one(
     let kind = if schema.is_some() { PatchKind::Strategic } else { PatchKind::Merge };
     let mut attempt = 1;
     loop {
-        let patch = three_way::patch(schema.as_deref(), &last_applied::read(&live), &modified, &live);
+        let mut patch = three_way::patch(schema.as_deref(), &last_applied::read(&live), &modified, &live);
         if patch.as_object().is_some_and(serde_json::Map::is_empty) {
             return Ok((live, "unchanged"));
         }
@@ -239,6 +239,9 @@ async fn apply_one(
                 }
             };
             return Ok((merged, "configured"));
+        }
+        if three_way::replaces_a_list(&patch) {
+            patch["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
         }
         let error = match mutate::patch(session, &target.path(), &mutate::query(dry_run, manager, validation), kind, &patch).await {
             Ok(stored) => {

@@ -83,6 +83,13 @@ fn merge_object(
                 };
                 merge_value_object(kind, start, change)?
             }
+            // nothing is there to merge with: items that share a key (a port with two protocols) stay two
+            (None, Value::Array(change))
+                if field.is_some_and(|field| field.patch_merge && repeats_a_key(merge_key(field, kind), change)) =>
+            {
+                let each = change.chunks(1).map(|item| merge_list(field, kind, Vec::new(), item, None));
+                Some(Value::Array(each.collect::<Result<Vec<_>, _>>()?.concat()))
+            }
             (before, Value::Array(change)) if field.is_some_and(|field| field.patch_merge) => {
                 let start = match before {
                     Some(Value::Array(before)) => before,
@@ -176,6 +183,11 @@ fn name_of(key: Option<&str>, item: &Value) -> Option<String> {
     }
 }
 
+fn repeats_a_key(key: Option<&str>, items: &[Value]) -> bool {
+    let mut seen = HashSet::new();
+    key.is_some() && items.iter().filter_map(|item| name_of(key, item)).any(|name| !seen.insert(name))
+}
+
 /// Where the items of a list stand, by their names; the first of each name counts.
 #[derive(Default)]
 struct Places(HashMap<String, usize>);
@@ -224,7 +236,9 @@ fn merge_list(
         places.entry(name).or_default().push(at);
     }
     let mut merged: Vec<Option<Value>> = original.into_iter().map(Some).collect();
-    for item in change {
+    // deletions come first, wherever they stand: kubectl removes one of two items with the same key by deleting both and adding the other
+    let (deletions, others): (Vec<_>, Vec<_>) = change.iter().partition(|item| item[DIRECTIVE] == "delete");
+    for item in deletions.into_iter().chain(others) {
         let Value::Object(item) = item else {
             return refuse(format!("expected an object in the list merged by {key:?}"));
         };
@@ -343,6 +357,15 @@ mod tests {
     }
 
     #[test]
+    fn what_is_deleted_and_given_is_there_anew() {
+        check(
+            json!({"containers": [{"name": "a", "image": "x"}]}),
+            json!({"containers": [{"name": "a", "args": ["1"]}, {"name": "a", "$patch": "delete"}]}),
+            json!({"containers": [{"name": "a", "args": ["1"]}]}),
+        );
+    }
+
+    #[test]
     fn retain_keys_drop_the_rest() {
         check(
             json!({"volumes": [{"name": "v", "emptyDir": {"medium": "Memory"}}]}),
@@ -383,5 +406,15 @@ mod tests {
         let schema = crate::schema::named("core.v1.Pod").unwrap();
         let error = apply(&schema, &pod(json!({})), &json!({"spec": {"containers": [{"image": "x"}]}})).unwrap_err();
         assert_eq!(error.message, "map: map[image:x] does not contain declared merge key: name");
+    }
+
+    #[test]
+    fn a_new_list_keeps_a_port_of_two_protocols() {
+        let schema = crate::schema::named("core.v1.Pod").unwrap();
+        let dns = json!({"name": "dns", "ports": [{"containerPort": 53, "protocol": "TCP"}, {"containerPort": 53, "protocol": "UDP"}]});
+        for before in [json!([]), json!([{"name": "dns"}])] {
+            let result = apply(&schema, &pod(json!({"containers": before})), &json!({"spec": {"containers": [dns]}})).unwrap();
+            assert_eq!(result["spec"]["containers"], json!([dns]));
+        }
     }
 }
