@@ -84,6 +84,12 @@ enum Verb {
     Push(verbs::image::Alone<verbs::image::Named>),
     /// Fetch an image: from the cluster's registry unless the name begins with a host
     Pull(verbs::image::Alone<verbs::image::Named>),
+    /// Give an image a further name
+    Tag(verbs::image::Alone<verbs::image::TagArgs>),
+    /// Remove images
+    Rmi(verbs::image::Alone<verbs::image_removal::RmArgs>),
+    /// List the steps that made an image
+    History(verbs::image::Alone<verbs::image_details::HistoryArgs>),
     /// Keep a name and password for another registry
     Login(verbs::login::Args),
     /// Forget the name and password for a registry
@@ -243,6 +249,9 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         Verb::Image(args) => image(args),
         Verb::Build(alone) => image(alone.into_image(verbs::image::Action::Build)),
         Verb::Images(alone) => verbs::image::run(alone.into_image(verbs::image::Action::Ls)),
+        Verb::Tag(alone) => verbs::image::run(alone.into_image(verbs::image::Action::Tag)),
+        Verb::Rmi(alone) => verbs::image::run(alone.into_image(verbs::image::Action::Rm)),
+        Verb::History(alone) => verbs::image::run(alone.into_image(verbs::image::Action::History)),
         Verb::Push(alone) => verbs::image::run(alone.into_image(verbs::image::Action::Push)),
         Verb::Pull(alone) => image(alone.into_image(verbs::image::Action::Pull)),
         Verb::Run(args) => verbs::run::run(args),

@@ -104,6 +104,13 @@ pub async fn take_down(topology: &Topology, take: Take) -> anyhow::Result<()> {
     crate::data_dir::prepare(&topology.data_dir)?;
     // steps of a build that was killed
     supervisor::unmount_below(&topology.data_dir.join("builds"));
+    let images = topology.data_dir.join("images");
+    if !take.images
+        && images.is_dir()
+        && let Err(error) = trierarch_images::Store::open(images).and_then(|store| store.forget_cluster())
+    {
+        tracing::warn!(error = trierarch_images::chain(&error), "Could not remove the images that only the cluster had");
+    }
     let more = [("images", take.images), ("log", take.logs)].into_iter().filter(|(_, wanted)| *wanted).map(|(name, _)| name);
     // the description comes last: what an interrupted `down` leaves is removed by the next one
     for name in ["builds"].into_iter().chain(more).chain(OF_ONE_CLUSTER) {

@@ -16,6 +16,7 @@ use crate::kubectl::output::note;
 use crate::kubectl::whole_file;
 use crate::local::builder::Builder;
 use crate::registries;
+use crate::verbs::{image_details, image_removal};
 
 /// How long a step of an interrupted build may take to end.
 const END_TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,19 +47,17 @@ pub enum Action {
     /// List images
     #[command(visible_alias = "list")]
     Ls(LsArgs),
-    /// Remove names; content that nothing uses any more goes with them
-    Rm {
-        /// Names or ids
-        #[arg(required = true)]
-        names: Vec<String>,
-    },
+    /// Remove names; content that nothing uses any more goes with them. What was pushed stays in the cluster
+    #[command(visible_alias = "remove")]
+    Rm(image_removal::RmArgs),
+    /// Remove images that have no tag, or all that no container uses
+    Prune(image_removal::PruneArgs),
     /// Give an image a further name
-    Tag {
-        /// The image
-        name: String,
-        /// The new name
-        new_name: String,
-    },
+    Tag(TagArgs),
+    /// Print what is known of images, as JSON
+    Inspect(image_details::InspectArgs),
+    /// List the steps that made an image, the last one first
+    History(image_details::HistoryArgs),
     /// Take in the images of a docker or OCI archive, under the names that it carries: here, and in the cluster
     Import {
         /// The archive (tar, also compressed); - for standard input
@@ -131,6 +130,18 @@ pub struct LsArgs {
     /// Names only
     #[arg(short, long)]
     pub quiet: bool,
+    /// Also those that were removed here and that the cluster keeps
+    #[arg(short, long)]
+    pub all: bool,
+}
+
+/// Arguments of `tag`.
+#[derive(clap::Args, Debug)]
+pub struct TagArgs {
+    /// The image
+    pub name: String,
+    /// The new name
+    pub new_name: String,
 }
 
 /// A verb of `image` that also stands for itself: `trierarch build` is `trierarch image build`.
@@ -173,11 +184,18 @@ pub fn run(args: Args) -> anyhow::Result<()> {
             runtime.block_on(trierarch_images::pull(&store, &reference, &options, progress()))?;
             Ok(())
         }
-        Action::Ls(LsArgs { quiet }) => list(&store, quiet),
-        Action::Rm { names } => remove(&store, &names),
-        Action::Tag { name, new_name } => {
+        Action::Ls(LsArgs { quiet, all }) => list(&if all { store.for_cluster() } else { store }, quiet),
+        Action::Rm(args) => image_removal::remove(&store, &args),
+        Action::Prune(args) => image_removal::prune(&store, &args),
+        Action::Inspect(args) => image_details::inspect(&store, &args),
+        Action::History(args) => image_details::history(&store, &args),
+        Action::Tag(TagArgs { name, new_name }) => {
             let image = store.find(&name)?.with_context(|| format!("image {name:?} not found"))?;
-            Ok(store.tag(&image, &reference(&new_name)?)?)
+            let new = reference(&new_name)?;
+            if new.digest().is_some_and(|digest| *digest != image.target) {
+                bail!("refusing to create a tag with a digest reference: {new_name:?} is of other content");
+            }
+            Ok(store.tag(&image, &new)?)
         }
         Action::Import { archive, name, local } => {
             let imported = import(&store, &archive, name.as_deref().map(reference).transpose()?)?;
@@ -297,23 +315,6 @@ fn repository(name: &Reference) -> String {
     let familiar = name.familiar();
     let selector = name.selector();
     familiar.strip_suffix(selector).map_or_else(|| familiar.clone(), |rest| rest.trim_end_matches([':', '@']).to_owned())
-}
-
-fn remove(store: &Store, names: &[String]) -> anyhow::Result<()> {
-    for name in names {
-        let removed = store.remove(name)?.with_context(|| format!("image {name:?} not found"))?;
-        for name in removed.untagged {
-            println!("Untagged: {name}");
-        }
-        for digest in removed.in_use {
-            println!("Still used by a container: {digest}");
-        }
-    }
-    #[expect(clippy::disallowed_methods, reason = "the shell of a command: collection asks how old uploads are")]
-    let now = std::time::SystemTime::now();
-    let freed = store.gc(now)?.freed_bytes;
-    println!("Freed {}.", indicatif::HumanBytes(freed));
-    Ok(())
 }
 
 fn import(store: &Store, archive: &Path, name: Option<Reference>) -> anyhow::Result<Vec<Imported>> {

@@ -9,6 +9,8 @@ pub mod down;
 pub mod health;
 pub mod image;
 pub mod inspect;
+pub mod image_details;
+pub mod image_removal;
 pub mod join_token;
 pub mod kill;
 pub mod kubeconfig;

@@ -15,7 +15,7 @@ mod peers;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -174,7 +174,14 @@ impl Replication {
         let latest = agreed.iter().map(|(_, entry)| entry.time).max().unwrap_or(0);
         self.on_disk(move |images| {
             let mut missing = Vec::new();
-            for (name, entry) in agreed::differences(agreed, &named(images)?) {
+            let living: BTreeSet<&Reference> = agreed.iter().filter(|(_, entry)| entry.digest.is_some()).map(|(name, _)| name).collect();
+            // what an older program has followed is not yet marked as pushed
+            let marked = images
+                .names()?
+                .into_iter()
+                .filter(|record| record.pushed || record.name.digest().is_none() || !living.contains(&record.name));
+            let here = marked.map(|record| (record.name, record.digest)).collect();
+            for (name, entry) in agreed::differences(agreed, &here) {
                 match entry.digest {
                     Some(digest) if !images.is_whole(&digest) => missing.push((name, digest)),
                     digest => images.follow(&name, digest.as_ref(), entry.time)?,

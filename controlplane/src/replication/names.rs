@@ -29,6 +29,34 @@ impl ClusterNames {
     }
 
     async fn find(&self, name: &Reference) -> anyhow::Result<Option<Digest>> {
+        let found = self.locate(name).await?;
+        match name.digest() {
+            Some(digest) if found.is_some() && self.ask && self.is_of_others(name, digest).await? => Ok(None),
+            _ => Ok(found),
+        }
+    }
+
+    /// Whether a manifest is in other repositories only. Clients do not push what they are told is there, so it would never come into this one.
+    /// One that is in none was pushed to a master of the first version, which gave it no name.
+    async fn is_of_others(&self, name: &Reference, digest: &Digest) -> anyhow::Result<bool> {
+        let view = self.own.raft.view();
+        if agreed::entry(&view, name).is_some() {
+            return Ok(false);
+        }
+        let (repository, wanted) = (name.repository(), digest.clone());
+        let entries = agreed::entries(&view);
+        let looking = self.own.on_disk(move |images| {
+            let (own, others): (Vec<_>, Vec<_>) =
+                agreed::all(entries, named(images)?).into_iter().partition(|(name, _)| name.repository() == repository);
+            let leads = |names: Vec<(Reference, Digest)>| images.leads_to(names.into_iter().map(|(_, target)| target).collect(), &wanted);
+            // an index that is still on its way here may lead to it
+            let all_known = own.iter().all(|(_, target)| images.has_blob(target, None));
+            Ok(all_known && !leads(own) && leads(others))
+        });
+        looking.await
+    }
+
+    async fn locate(&self, name: &Reference) -> anyhow::Result<Option<Digest>> {
         self.take_up(name).await;
         let view = self.own.view().await;
         let agreed = agreed::entry(&view, name);

@@ -319,6 +319,8 @@ async fn pushes_at_once_end_alike_and_every_digest_is_kept_everywhere() {
     for master in 0..3 {
         assert_eq!(world.get(master, "latest").await.1, last, "master {master}");
     }
+    let elsewhere = format!("other/manifests/{}", digest("a"));
+    assert_eq!(world.send(0, "HEAD", &elsewhere, Vec::new()).await.0, 404, "or a client would not push it there");
     // by its digest goes what leads there, and no tag that has moved on
     let (gone, stays) = (digest("a"), digest("b"));
     assert_eq!(world.push(1, "latest", "b").await.0, 201);

@@ -25,7 +25,12 @@ pub enum Auth {
     },
     /// A token sent as it is.
     Bearer(String),
+    /// An identity token: an OAuth2 refresh token, for which the registry's token service gives access tokens.
+    Identity(String),
 }
+
+/// The user name that stands beside an identity token where there is room for a name and a password only.
+pub(crate) const IDENTITY_USER: &str = "<token>";
 
 /// Credentials by registry, from one or several configuration files; earlier ones win.
 #[derive(Clone, Debug, Default)]
@@ -121,6 +126,9 @@ impl Entry {
         if !self.registrytoken.is_empty() {
             return Some(Auth::Bearer(self.registrytoken));
         }
+        if !self.identitytoken.is_empty() {
+            return Some(Auth::Identity(self.identitytoken));
+        }
         let (username, password) = match self.auth.is_empty() {
             true => (self.username, self.password),
             false => {
@@ -130,8 +138,8 @@ impl Entry {
                 (username.to_owned(), password.trim_end_matches('\0').to_owned())
             }
         };
-        if !self.identitytoken.is_empty() {
-            return Some(Auth::Basic { username: "<token>".to_owned(), password: self.identitytoken });
+        if username == IDENTITY_USER {
+            return Some(Auth::Identity(password));
         }
         (!username.is_empty()).then_some(Auth::Basic { username, password })
     }
@@ -143,6 +151,7 @@ impl fmt::Debug for Auth {
             Self::Anonymous => f.write_str("Anonymous"),
             Self::Basic { username, .. } => write!(f, "Basic({username}, ...)"),
             Self::Bearer(_) => f.write_str("Bearer(...)"),
+            Self::Identity(_) => f.write_str("Identity(...)"),
         }
     }
 }
@@ -190,6 +199,7 @@ mod tests {
             .map(|auth| match auth {
                 Auth::Basic { username, password } => format!("{username}:{password}"),
                 Auth::Bearer(token) => token.clone(),
+                Auth::Identity(token) => format!("identity {token}"),
                 Auth::Anonymous => "-".to_owned(),
             })
             .collect()
@@ -208,7 +218,7 @@ mod tests {
         assert_eq!(user_for(&keys, "a.example.com/x"), ["tok"]);
         assert!(user_for(&keys, "a.b.example.com/x").is_empty());
         assert!(user_for(&keys, "h:5001/x").is_empty());
-        assert_eq!(user_for(&keys, "h:5000/x"), ["<token>:it"]);
+        assert_eq!(user_for(&keys, "h:5000/x"), ["identity it"]);
         assert_eq!(user_for(&keychain(r#"{"k.io":{"username":"u","password":"p"}}"#), "k.io/x"), ["u:p"], "legacy form");
     }
 

@@ -1,18 +1,31 @@
-//! A content address: `sha256:` and 64 lower-case hexadecimal digits.
+//! A content address: `sha256:` and 64 lower-case hexadecimal digits, or `sha512:` and 128. Spec: OCI image-spec, "Registered algorithms".
 
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
+use sha2::{Digest as _, Sha256, Sha512};
 
-/// The address of a blob. Only sha256, which is all that registries use.
+/// The address of a blob. What is made here has sha256; what others bring may have sha512.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Digest {
-    /// Invariant: `sha256:` followed by 64 lower-case hexadecimal digits, so it is safe as a file name after the colon.
+    /// Invariant: an algorithm, a colon and its number of lower-case hexadecimal digits, so it is safe as a file name after the colon.
     text: String,
+}
+
+/// How a digest is computed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Algorithm {
+    Sha256,
+    Sha512,
+}
+
+/// A digest in the making.
+pub(crate) enum Hasher {
+    Sha256(Sha256),
+    Sha512(Sha512),
 }
 
 /// Why a text is not a digest. The words are those of the reference implementation.
@@ -21,12 +34,71 @@ pub enum DigestError {
     /// Not `ALGORITHM:HEX`.
     #[error("invalid checksum digest format")]
     Format,
-    /// An algorithm other than sha256.
+    /// An algorithm other than sha256 and sha512.
     #[error("unsupported digest algorithm")]
     Algorithm,
     /// Too few or too many digits.
     #[error("invalid checksum digest length")]
     Length,
+}
+
+impl Algorithm {
+    pub(crate) const ALL: [Self; 2] = [Self::Sha256, Self::Sha512];
+
+    pub(crate) const fn name(self) -> &'static str {
+        match self {
+            Self::Sha256 => "sha256",
+            Self::Sha512 => "sha512",
+        }
+    }
+
+    const fn digits(self) -> usize {
+        match self {
+            Self::Sha256 => 64,
+            Self::Sha512 => 128,
+        }
+    }
+
+    pub(crate) fn hasher(self) -> Hasher {
+        match self {
+            Self::Sha256 => Hasher::Sha256(Sha256::new()),
+            Self::Sha512 => Hasher::Sha512(Sha512::new()),
+        }
+    }
+
+    pub(crate) fn digest(self, bytes: &[u8]) -> Digest {
+        let mut hasher = self.hasher();
+        hasher.update(bytes);
+        hasher.finish()
+    }
+
+    /// That of a digest which is asked for; sha256 where none is.
+    pub(crate) fn of(wanted: Option<&Digest>) -> Self {
+        wanted.map_or(Self::Sha256, Digest::algorithm)
+    }
+}
+
+impl Hasher {
+    pub(crate) fn update(&mut self, bytes: &[u8]) {
+        match self {
+            Self::Sha256(hasher) => hasher.update(bytes),
+            Self::Sha512(hasher) => hasher.update(bytes),
+        }
+    }
+
+    pub(crate) fn reset(&mut self) {
+        match self {
+            Self::Sha256(hasher) => hasher.reset(),
+            Self::Sha512(hasher) => hasher.reset(),
+        }
+    }
+
+    pub(crate) fn finish(self) -> Digest {
+        match self {
+            Self::Sha256(hasher) => Digest::from_hasher(hasher),
+            Self::Sha512(hasher) => Digest { text: format!("sha512:{}", hex::encode(hasher.finalize())) },
+        }
+    }
 }
 
 impl Digest {
@@ -45,7 +117,16 @@ impl Digest {
         &self.text
     }
 
-    /// The 64 digits.
+    pub(crate) fn algorithm(&self) -> Algorithm {
+        if self.hex().len() == Algorithm::Sha512.digits() { Algorithm::Sha512 } else { Algorithm::Sha256 }
+    }
+
+    /// `blobs/ALGORITHM/HEX`: where the store and an OCI layout have the blob.
+    pub(crate) fn layout_path(&self) -> String {
+        format!("blobs/{}/{}", self.algorithm().name(), self.hex())
+    }
+
+    /// The digits. Their number tells the algorithm, so they name a blob by themselves.
     pub fn hex(&self) -> &str {
         &self.text[7..]
     }
@@ -58,9 +139,10 @@ impl Digest {
     /// The digest whose digits these are.
     ///
     /// # Errors
-    /// The text is not 64 lower-case hexadecimal digits.
+    /// The text is not 64 or 128 lower-case hexadecimal digits.
     pub fn from_hex(hex: &str) -> Result<Self, DigestError> {
-        format!("sha256:{hex}").parse()
+        let algorithm = if hex.len() == Algorithm::Sha512.digits() { Algorithm::Sha512 } else { Algorithm::Sha256 };
+        format!("{}:{hex}", algorithm.name()).parse()
     }
 }
 
@@ -69,10 +151,10 @@ impl FromStr for Digest {
 
     fn from_str(text: &str) -> Result<Self, DigestError> {
         let (algorithm, digits) = text.split_once(':').ok_or(DigestError::Format)?;
-        if algorithm != "sha256" {
+        let Some(known) = Algorithm::ALL.into_iter().find(|known| known.name() == algorithm) else {
             return Err(if algorithm.is_empty() { DigestError::Format } else { DigestError::Algorithm });
-        }
-        if digits.len() != 64 {
+        };
+        if digits.len() != known.digits() {
             return Err(DigestError::Length);
         }
         if !digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
@@ -113,18 +195,22 @@ impl fmt::Display for Digest {
 /// Passes bytes through and remembers their digest and number.
 pub(crate) struct Hashing<T> {
     inner: T,
-    hasher: Sha256,
+    hasher: Hasher,
     bytes: u64,
 }
 
 impl<T> Hashing<T> {
     pub(crate) fn new(inner: T) -> Self {
-        Self { inner, hasher: Sha256::new(), bytes: 0 }
+        Self::by(Algorithm::Sha256, inner)
+    }
+
+    pub(crate) fn by(algorithm: Algorithm, inner: T) -> Self {
+        Self { inner, hasher: algorithm.hasher(), bytes: 0 }
     }
 
     /// The digest so far, how many bytes it covers, and what was wrapped.
     pub(crate) fn finish(self) -> (Digest, u64, T) {
-        (Digest::from_hasher(self.hasher), self.bytes, self.inner)
+        (self.hasher.finish(), self.bytes, self.inner)
     }
 
     pub(crate) fn get_mut(&mut self) -> &mut T {
@@ -132,7 +218,7 @@ impl<T> Hashing<T> {
     }
 
     pub(crate) fn reset(&mut self) {
-        self.hasher = Sha256::new();
+        self.hasher.reset();
         self.bytes = 0;
     }
 
@@ -184,5 +270,13 @@ mod tests {
         io::copy(&mut reader, &mut io::sink()).unwrap();
         let (digest, bytes, _) = reader.finish();
         assert_eq!((digest, bytes), (Digest::of(b"hello"), 5));
+    }
+
+    #[test]
+    fn sha512_is_known_by_its_digits() {
+        let abc = Algorithm::Sha512.digest(b"abc");
+        assert!(abc.as_str().starts_with("sha512:ddaf35a193617aba") && abc.as_str().ends_with("a54ca49f"), "FIPS 180's example: {abc}");
+        assert_eq!((abc.as_str().parse().as_ref(), Digest::from_hex(abc.hex()).as_ref()), (Ok(&abc), Ok(&abc)));
+        assert_eq!(format!("sha512:{}", Digest::of(b"").hex()).parse::<Digest>(), Err(DigestError::Length));
     }
 }

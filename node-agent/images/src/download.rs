@@ -6,13 +6,13 @@ use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt;
 use parking_lot::Mutex;
-use sha2::{Digest as _, Sha256};
 use tokio::io::AsyncWriteExt;
 
-use crate::digest::Digest;
+use crate::digest::{Digest, Hasher};
 use crate::error::{IoContext, StoreError, chain, if_there};
 use crate::fetch::{self, Remote};
 use crate::lease::Lease;
@@ -40,6 +40,14 @@ pub(crate) enum DownloadError {
 }
 
 impl DownloadError {
+    /// How long the registry wants to be left alone, if it has said so.
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        match self {
+            Self::Registry(error) => error.retry_after(),
+            _ => None,
+        }
+    }
+
     pub(crate) fn is_transient(&self) -> bool {
         match self {
             Self::Registry(error) => classify(error) == Failure::Transient,
@@ -106,7 +114,7 @@ pub(crate) struct Download<'a> {
 struct Partial {
     file: File,
     path: PathBuf,
-    hasher: Sha256,
+    hasher: Hasher,
     bytes: u64,
 }
 
@@ -141,7 +149,7 @@ impl Download<'_> {
             if !answer.partial || bytes == 0 {
                 file.set_len(0).await.during("truncate", &path)?;
                 file.seek_to_start().await.during("seek", &path)?;
-                (hasher, bytes) = (Sha256::new(), 0);
+                (hasher, bytes) = (digest.algorithm().hasher(), 0);
             }
             let mut body = answer.stream;
             let mut reported = bytes;
@@ -166,7 +174,7 @@ impl Download<'_> {
             }
             file.flush().await.during("write", &path)?;
         }
-        let found = Digest::from_hasher(hasher);
+        let found = hasher.finish();
         let file = file.into_std().await;
         if found != *digest {
             return Err(DownloadError::WrongContent { found });
@@ -198,7 +206,7 @@ fn open_partial(store: &Store, digest: &Digest, size: u64, unfinished: &Unfinish
             continue;
         }
         unfinished.hold(&path, &file)?;
-        let mut hasher = Sha256::new();
+        let mut hasher = digest.algorithm().hasher();
         let mut buffer = vec![0; 1 << 18];
         let mut bytes = 0;
         loop {
@@ -212,7 +220,7 @@ fn open_partial(store: &Store, digest: &Digest, size: u64, unfinished: &Unfinish
         if bytes > size {
             file.set_len(0).during("truncate", &path)?;
             file.seek(SeekFrom::Start(0)).during("seek", &path)?;
-            (hasher, bytes) = (Sha256::new(), 0);
+            (hasher, bytes) = (digest.algorithm().hasher(), 0);
         }
         return Ok(Some(Partial { file, path, hasher, bytes }));
     }

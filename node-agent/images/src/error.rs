@@ -90,6 +90,16 @@ pub enum StoreError {
         /// How many fit.
         count: usize,
     },
+    /// An image would lose its last name.
+    #[error("conflict: unable to remove {name:?} (must force): container {container} is using its image {}", .image.short())]
+    InUse {
+        /// As it was asked for.
+        name: String,
+        /// One of those that use it.
+        container: String,
+        /// Its ID.
+        image: Digest,
+    },
     /// A container's id or an owner's name cannot be a file name.
     #[error("{text:?} cannot name a pin")]
     PinName { text: String },

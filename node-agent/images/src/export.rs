@@ -82,7 +82,7 @@ impl<W: Write> Export<'_, W> {
             let bytes = self.store.read_blob(&image.manifest).map_err(failed)?;
             let media_type = media_type_of(&bytes, &image.manifest).map_err(failed)?;
             for digest in [&image.manifest, &image.id].into_iter().chain(image.layers.iter().map(|layer| &layer.digest)) {
-                self.blob(name, &format!("blobs/sha256/{}", digest.hex()), digest)?;
+                self.blob(name, &digest.layout_path(), digest)?;
             }
             manifests.push(json!({
                 "mediaType": media_type, "digest": image.manifest, "size": bytes.len(),

@@ -2,21 +2,21 @@
 //! limit, and the rest is a stream.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use base64::Engine as _;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
 use http::StatusCode;
-use http::header::{ACCEPT, AUTHORIZATION, HeaderMap, HeaderName, HeaderValue, RANGE, WWW_AUTHENTICATE};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, RANGE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http_auth::parser::ChallengeParser;
 use oci_spec::distribution::Reference;
 use reqwest::{RequestBuilder, Response, Url};
 
 use crate::MANIFEST_BYTES_MAX;
-use crate::credentials::Auth;
-use crate::digest::Digest;
+use crate::credentials::{Auth, IDENTITY_USER};
+use crate::digest::{Algorithm, Digest};
 
 /// A manifest or a token comes within this time, or not at all.
 const SMALL_ANSWER_WITHIN: Duration = Duration::from_secs(120);
@@ -48,6 +48,9 @@ pub(crate) enum Error {
     /// Any other failing status, with the beginning of the body.
     #[error("the request to {url} failed (status code: {status}): {message}")]
     Status { url: String, status: StatusCode, message: String },
+    /// A refusal with `Retry-After`.
+    #[error("the registry asks to be tried again in {} s", .wait.as_secs())]
+    Later { wait: Duration, source: Box<Error> },
     #[error("{url} answered {status} instead of {wanted}")]
     UnexpectedSuccess { url: String, status: StatusCode, wanted: StatusCode },
     #[error("the manifest has more than {} MiB", MANIFEST_BYTES_MAX >> 20)]
@@ -58,6 +61,23 @@ pub(crate) enum Error {
     LocationMissing { url: String },
     #[error("{url} gave an invalid location for the upload")]
     LocationInvalid { url: String, source: Box<dyn std::error::Error + Send + Sync> },
+}
+
+impl Error {
+    /// How long the registry wants to be left alone, if it has said so.
+    pub(crate) fn retry_after(&self) -> Option<Duration> {
+        match self {
+            Self::Later { wait, .. } => Some(*wait),
+            _ => None,
+        }
+    }
+
+    fn after(self, wait: Option<Duration>) -> Self {
+        match wait {
+            Some(wait) => Self::Later { wait, source: Box::new(self) },
+            None => self,
+        }
+    }
 }
 
 /// One entry of a registry's error body. Spec: distribution-spec, "Error Codes".
@@ -103,7 +123,7 @@ impl Remote {
         let scheme = if https { "https" } else { "http" };
         let known = match &auth {
             Auth::Bearer(token) => Some(secret(&format!("Bearer {token}"))),
-            Auth::Anonymous | Auth::Basic { .. } => None,
+            Auth::Anonymous | Auth::Basic { .. } | Auth::Identity(_) => None,
         };
         Self { http, scheme, image, auth, purpose, authorization: tokio::sync::Mutex::new(known) }
     }
@@ -114,7 +134,7 @@ impl Remote {
         let accept = HeaderValue::from_static(MANIFEST_TYPES);
         let answer = self.get(&format!("manifests/{selector}"), &[(ACCEPT, accept)], Some(SMALL_ANSWER_WITHIN)).await?;
         let bytes = read(answer, MANIFEST_BYTES_MAX).await?.ok_or(Error::ManifestTooLarge)?;
-        let found = Digest::of(&bytes);
+        let found = Algorithm::of(selector.parse().ok().as_ref()).digest(&bytes);
         if selector.contains(':') && selector != found.as_str() {
             return Err(Error::ManifestDigest { expected: selector.to_owned(), found });
         }
@@ -214,23 +234,43 @@ impl Remote {
         let actions = if self.purpose == Purpose::Push { "pull,push" } else { "pull" };
         let mut query = vec![("scope", format!("repository:{}:{actions}", self.image.repository()))];
         query.extend(service.map(|service| ("service", service)));
-        let mut request = self.http.get(&realm).query(&query).timeout(SMALL_ANSWER_WITHIN);
-        if let Some(basic) = self.basic() {
-            request = request.header(AUTHORIZATION, basic);
-        }
-        let answer = request.send().await?;
-        let status = answer.status();
+        let answer = self.ask_for_token(&realm, &query).await?;
+        let (status, wait) = (answer.status(), retry_after(&answer));
         if status != StatusCode::OK {
             let reason = read_start(answer, REFUSAL_BYTES_MAX).await;
-            return Err(Error::TokenRefused { realm, status, message: String::from_utf8_lossy(&reason).into_owned() });
+            return Err(Error::TokenRefused { realm, status, message: String::from_utf8_lossy(&reason).into_owned() }.after(wait));
         }
         let token = read(answer, TOKEN_BYTES_MAX).await?.as_deref().and_then(token_in);
         let authorization = token.and_then(|token| secret(&format!("Bearer {token}")));
         authorization.map(Some).ok_or(Error::TokenMissing { realm })
     }
 
+    /// Spec: distribution, "Oauth2 Token Authentication", for identity tokens.
+    async fn ask_for_token(&self, realm: &str, query: &[(&str, String)]) -> Result<Response, Error> {
+        if let Auth::Identity(token) = &self.auth {
+            let mut form = vec![("grant_type", "refresh_token"), ("client_id", "trierarch"), ("refresh_token", token)];
+            form.extend(query.iter().map(|(name, value)| (*name, value.as_str())));
+            let form = serde_urlencoded::to_string(form).expect("pairs of texts are a form");
+            let request = self.http.post(realm).header(CONTENT_TYPE, "application/x-www-form-urlencoded").body(form);
+            let answer = request.timeout(SMALL_ANSWER_WITHIN).send().await?;
+            // A service without OAuth2 may still take the token as a password.
+            if !matches!(answer.status(), StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) {
+                return Ok(answer);
+            }
+        }
+        let mut request = self.http.get(realm).query(query).timeout(SMALL_ANSWER_WITHIN);
+        if let Some(basic) = self.basic() {
+            request = request.header(AUTHORIZATION, basic);
+        }
+        Ok(request.send().await?)
+    }
+
     fn basic(&self) -> Option<HeaderValue> {
-        let Auth::Basic { username, password } = &self.auth else { return None };
+        let (username, password) = match &self.auth {
+            Auth::Basic { username, password } => (username.as_str(), password),
+            Auth::Identity(token) => (IDENTITY_USER, token),
+            Auth::Anonymous | Auth::Bearer(_) => return None,
+        };
         let pair = base64::engine::general_purpose::STANDARD.encode(format!("{username}:{password}"));
         secret(&format!("Basic {pair}"))
     }
@@ -266,11 +306,28 @@ pub(crate) async fn refusal(answer: Response, url: &str) -> Error {
     if status == StatusCode::UNAUTHORIZED {
         return Error::Unauthorized { url };
     }
+    let wait = retry_after(&answer);
     let body = read_start(answer, REFUSAL_BYTES_MAX).await;
-    match serde_json::from_slice::<ErrorBody>(&body) {
+    let error = match serde_json::from_slice::<ErrorBody>(&body) {
         Ok(ErrorBody { errors }) if status.is_client_error() => Error::Refused { url, status, errors },
         _ => Error::Status { url, status, message: String::from_utf8_lossy(&body).into_owned() },
+    };
+    error.after(wait)
+}
+
+/// How long an overloaded registry wants to be left alone.
+fn retry_after(answer: &Response) -> Option<Duration> {
+    let overloaded = matches!(answer.status(), StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
+    wait_in(answer.headers().get(RETRY_AFTER).filter(|_| overloaded)?.to_str().ok()?, crate::clock::now())
+}
+
+/// Seconds, or a date. Spec: RFC 9110, Retry-After.
+fn wait_in(text: &str, now: SystemTime) -> Option<Duration> {
+    if let Ok(seconds) = text.trim().parse() {
+        return Some(Duration::from_secs(seconds));
     }
+    let then = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(text.trim()).ok()?;
+    Some(SystemTime::from(then).duration_since(now).unwrap_or_default())
 }
 
 /// The registry's messages in one line; the code stands in for a missing one.
@@ -320,5 +377,13 @@ mod tests {
         assert_eq!(token_in(br#"{"token": "", "access_token": "b"}"#).as_deref(), Some("b"));
         assert_eq!(token_in(br#"{"token": "a", "access_token": "b"}"#).as_deref(), Some("a"));
         assert_eq!(token_in(b"[]"), None);
+    }
+
+    #[test]
+    fn a_wait_is_seconds_or_a_date() {
+        let now = SystemTime::UNIX_EPOCH + Duration::from_secs(784_111_770);
+        let seconds = |text| wait_in(text, now).map(|wait| wait.as_secs());
+        assert_eq!([seconds("12"), seconds("Sun, 06 Nov 1994 08:49:37 GMT")], [Some(12), Some(7)]);
+        assert_eq!([seconds("Sat, 05 Nov 1994 08:49:37 GMT"), seconds("soon"), seconds("-1")], [Some(0), None, None]);
     }
 }

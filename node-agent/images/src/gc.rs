@@ -93,7 +93,7 @@ impl Store {
     /// Every manifest and index that is here.
     pub(crate) fn manifests(&self) -> Result<Vec<Digest>, StoreError> {
         let mut manifests = Vec::new();
-        for digest in file_names(&self.path("blobs/sha256"))?.iter().filter_map(|name| Digest::from_hex(name).ok()) {
+        for digest in self.blob_files()?.iter().filter_map(|(name, _)| Digest::from_hex(name).ok()) {
             if self.json(&digest, crate::MANIFEST_BYTES_MAX)?.is_some_and(|bytes| is_manifest(&bytes)) {
                 manifests.push(digest);
             }
@@ -161,12 +161,10 @@ impl Store {
     }
 
     fn collect_blobs(&self, live: &Live, collected: &mut Collected) -> Result<(), StoreError> {
-        let directory = self.path("blobs/sha256");
-        for name in file_names(&directory)? {
+        for (name, path) in self.blob_files()? {
             if live.blobs.contains(&name) {
                 continue;
             }
-            let path = directory.join(&name);
             let size = fs::metadata(&path).map_or(0, |meta| meta.len());
             fs::remove_file(&path).during("remove", &path)?;
             collected.blobs += 1;
@@ -220,7 +218,7 @@ impl Store {
         }
         let used = self.path("used");
         for name in file_names(&used)? {
-            if !self.path("blobs/sha256").join(&name).exists() {
+            if !Digest::from_hex(&name).is_ok_and(|manifest| self.blob_path(&manifest).exists()) {
                 let path = used.join(&name);
                 fs::remove_file(&path).during("remove", &path)?;
             }

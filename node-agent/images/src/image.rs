@@ -8,13 +8,16 @@ use std::time::SystemTime;
 use oci_spec::image::{Descriptor, ImageConfiguration, ImageIndex, ImageManifest};
 use serde::{Deserialize, Serialize};
 
+use crate::LAYERS_MAX;
 use crate::digest::Digest;
 use crate::error::{IoContext, StoreError};
 use crate::lease::Lease;
 use crate::platform::Platform;
 use crate::reference::Reference;
-use crate::store::{Records, Store, record, records};
-use crate::{LAYERS_MAX, clock};
+use crate::store::{Records, Store, descriptors, record, records};
+
+/// Media types of an image's configuration.
+const CONFIG_TYPES: [&str; 2] = ["application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json"];
 
 /// An image that can run on this machine, as the store holds it.
 #[derive(Clone, Debug)]
@@ -66,17 +69,12 @@ pub struct NameRecord {
     /// Of the manifest or index.
     pub media_type: String,
     pub size: u64,
-}
-
-/// What `remove` did.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Removed {
-    /// Names that are gone.
-    pub untagged: Vec<String>,
-    /// Targets that no name points at any more; `gc` frees their blobs unless something else uses them.
-    pub deleted: Vec<Digest>,
-    /// Containers still use these; their content stays until they end.
-    pub in_use: Vec<Digest>,
+    /// Of a name with a digest: the cluster whose masters serve this store has it, as it has of all that was pushed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pushed: bool,
+    /// Removed on this machine, and still in the cluster's registry: it leads to no [`Image`] until it is set again.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cluster_only: bool,
 }
 
 impl Image {
@@ -97,15 +95,24 @@ impl Image {
 }
 
 impl Store {
-    /// All images that can run here, sorted by name. Broken ones are logged and left out.
+    /// All images that can run here, sorted by name. Broken ones are logged and left out. So is, without a word, what is no image,
+    /// and what has no tag and is part of an index: clients push those parts one by one, and they are no leftovers.
     ///
     /// # Errors
     /// The file system refused.
     pub fn list(&self) -> Result<Vec<Image>, StoreError> {
         let mut by_target: BTreeMap<Digest, Vec<NameRecord>> = BTreeMap::new();
+        let mut parts = BTreeSet::new();
         for record in self.names()? {
-            by_target.entry(record.digest.clone()).or_default().push(record);
+            if is_index(&record.media_type) {
+                let index = self.read_blob(&record.digest).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok()).unwrap_or_default();
+                parts.extend(descriptors(&index, "manifests").map(|(part, _)| part));
+            }
+            if self.shows(&record) {
+                by_target.entry(record.digest.clone()).or_default().push(record);
+            }
         }
+        by_target.retain(|target, records| !parts.contains(target) || records.iter().any(|record| record.name.tag().is_some()));
         let mut images = Vec::new();
         for (target, records) in by_target {
             match self.image_of(&target, &records) {
@@ -125,13 +132,13 @@ impl Store {
     /// What is stored is broken: pulling it again mends that.
     pub fn get(&self, reference: &Reference) -> Result<Option<Image>, StoreError> {
         let Some(digest) = reference.digest() else {
-            return match self.name(reference)? {
+            return match self.name(reference)?.filter(|record| self.shows(record)) {
                 Some(record) => self.with_all_names(&record.digest).map(Some),
                 None => Ok(None),
             };
         };
         let repository = reference.repository();
-        for record in self.names()?.iter().filter(|record| record.name.repository() == repository) {
+        for record in self.image_names()?.iter().filter(|record| record.name.repository() == repository) {
             let fits = record.digest == *digest || self.parse(&record.digest).is_ok_and(|image| image.manifest == *digest);
             if fits {
                 return self.with_all_names(&record.digest).map(Some);
@@ -146,12 +153,12 @@ impl Store {
     /// # Errors
     /// The digits fit several images, or what is stored is broken.
     pub fn find(&self, text: &str) -> Result<Option<Image>, StoreError> {
-        let digits = text.strip_prefix("sha256:").unwrap_or(text);
-        if digits.len() >= 4 && digits.len() <= 64 && digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
+        let digits = text.strip_prefix("sha256:").or_else(|| text.strip_prefix("sha512:")).unwrap_or(text);
+        if digits.len() >= 4 && digits.len() <= 128 && digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f')) {
             let mut fitting = self.list()?;
             fitting.retain(|image| [&image.id, &image.target, &image.manifest].iter().any(|digest| digest.hex().starts_with(digits)));
             match fitting.len() {
-                0 if digits.len() == 64 => return Ok(None),
+                0 if Digest::from_hex(digits).is_ok() => return Ok(None),
                 0 => {}
                 1 => return Ok(fitting.pop()),
                 count if fitting.iter().any(|image| image.id != fitting[0].id) => {
@@ -176,6 +183,14 @@ impl Store {
         Ok(names)
     }
 
+    fn image_names(&self) -> Result<Vec<NameRecord>, StoreError> {
+        Ok(self.names()?.into_iter().filter(|record| self.shows(record)).collect())
+    }
+
+    pub(crate) fn shows(&self, record: &NameRecord) -> bool {
+        self.for_cluster || !record.cluster_only
+    }
+
     pub(crate) fn name_records(&self) -> Result<Records<NameRecord>, StoreError> {
         records(&self.path("names"))
     }
@@ -196,12 +211,36 @@ impl Store {
         lease.protect(target)?;
         let bytes = self.read_blob(target)?;
         let media_type = media_type_of(&bytes, target)?;
-        let mut record = NameRecord { name: name.clone(), digest: target.clone(), media_type, size: bytes.len() as u64 };
+        let mut record = NameRecord {
+            name: name.clone(),
+            digest: target.clone(),
+            media_type,
+            size: bytes.len() as u64,
+            pushed: false,
+            cluster_only: false,
+        };
         for single in single_names(name) {
+            record.pushed = self.is_pushed(&single)?;
             record.name = single;
-            self.write_file(&self.name_path(&record.name), &serde_json::to_vec(&record).expect("a record has only string keys"))?;
+            self.write_name(&record)?;
         }
         Ok(record)
+    }
+
+    pub(crate) fn is_pushed(&self, name: &Reference) -> Result<bool, StoreError> {
+        Ok(name.digest().is_some() && self.name(name)?.is_some_and(|record| record.pushed))
+    }
+
+    fn write_name(&self, record: &NameRecord) -> Result<(), StoreError> {
+        self.write_file(&self.name_path(&record.name), &serde_json::to_vec(record).expect("a record has only string keys"))
+    }
+
+    /// Changes what is noted about a name. Its time stays: that says since when it leads where it does.
+    pub(crate) fn amend_name(&self, record: &NameRecord) -> Result<(), StoreError> {
+        let path = self.name_path(&record.name);
+        let since = fs::metadata(&path).and_then(|meta| meta.modified()).during("look at", &path)?;
+        self.write_name(record)?;
+        File::open(&path).and_then(|file| file.set_times(FileTimes::new().set_modified(since))).during("set the time of", &path)
     }
 
     /// Gives an image one more name, and claims it.
@@ -228,38 +267,6 @@ impl Store {
             }
         }
         Ok(found)
-    }
-
-    /// Takes names away, and claims that: the one if `text` is a name with others beside it, all of the image's if it is an ID or the only name.
-    /// `None` if there is no such image. Call `gc` afterwards to free the space.
-    ///
-    /// # Errors
-    /// As `find`; or the file system refused.
-    pub fn remove(&self, text: &str) -> Result<Option<Removed>, StoreError> {
-        let alone = self.lock_names()?;
-        let Some(image) = self.find(text)? else { return Ok(None) };
-        let named = Reference::parse(text).ok().filter(|name| image.names.contains(name));
-        let doomed: Vec<Reference> = match named {
-            Some(name) if image.names.len() > 1 => vec![name],
-            _ => image.names.iter().chain(&image.digests).cloned().collect(),
-        };
-        let whole = doomed.len() > 1 || image.names.len() + image.digests.len() == doomed.len();
-        let mut removed = Removed::default();
-        let mut changed = BTreeSet::new();
-        for name in doomed {
-            if self.untag(&name)? {
-                removed.untagged.push(name.to_string());
-                // An image without a name may be asked for by its digest no more.
-                changed.extend(whole.then(|| name.with_digest(image.target.clone())));
-                changed.insert(name);
-            }
-        }
-        changed.iter().try_for_each(|name| self.note(&alone, name, clock::now()))?;
-        if whole {
-            let used = self.pins()?.iter().any(|pin| pin.manifest == image.manifest);
-            if used { removed.in_use.push(image.target) } else { removed.deleted.push(image.target) }
-        }
-        Ok(Some(removed))
     }
 
     /// Notes that a container starts from the image now.
@@ -290,11 +297,17 @@ impl Store {
         let (manifest, manifest_bytes) = self.manifest(&manifest_digest)?;
         let id = descriptor_digest(manifest.config())?;
         let config_bytes = self.read_blob(&id)?;
-        let config: ImageConfiguration = serde_json::from_slice(&config_bytes).map_err(|source| StoreError::Invalid {
-            what: "image configuration",
-            digest: id.clone(),
-            source,
-        })?;
+        let kind = manifest.config().media_type().to_string();
+        let config: ImageConfiguration =
+            serde_json::from_slice(&config_bytes).map_err(|source| match CONFIG_TYPES.contains(&kind.as_str()) {
+                true => StoreError::Invalid { what: "image configuration", digest: id.clone(), source },
+                // a chart, a signature, a cache of builds
+                false => StoreError::Unusable {
+                    what: "artifact",
+                    digest: manifest_digest.clone(),
+                    problem: format!("it is no image, but {kind}"),
+                },
+            })?;
         let diff_ids = config.rootfs().diff_ids();
         if diff_ids.len() != manifest.layers().len() {
             let problem = format!("it has {} layers, its configuration {}", manifest.layers().len(), diff_ids.len());
@@ -348,7 +361,7 @@ impl Store {
     }
 
     fn with_all_names(&self, target: &Digest) -> Result<Image, StoreError> {
-        let records: Vec<NameRecord> = self.names()?.into_iter().filter(|record| record.digest == *target).collect();
+        let records: Vec<NameRecord> = self.image_names()?.into_iter().filter(|record| record.digest == *target).collect();
         self.image_of(target, &records)
     }
 

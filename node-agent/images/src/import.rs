@@ -10,7 +10,7 @@ use tar::EntryType;
 use crate::bounds::{Meter, read_padding};
 use crate::clock;
 use crate::compression::{Compression, decompress};
-use crate::digest::Digest;
+use crate::digest::{Algorithm, Digest};
 use crate::error::{StoreError, chain};
 use crate::image::descriptor_digest;
 use crate::lease::Lease;
@@ -217,7 +217,7 @@ impl Contents<'_> {
                 return Ok(Content::Blob { digest, size, compression });
             }
         }
-        let mut ingest = self.store.ingest()?;
+        let mut ingest = self.store.ingest_by(Algorithm::of(digest_in_name(path).as_ref()))?;
         let write = |source| StoreError::Io { action: "write", path: self.store.path("ingest"), source };
         ingest.write_all(&head).map_err(write)?;
         let mut buffer = vec![0; 1 << 17];
@@ -307,10 +307,10 @@ impl Contents<'_> {
 
     /// Makes sure that a blob of the archive's `blobs/` is in the store. It may also be there already.
     fn store_blob(&self, digest: &Digest, missing: &mut Vec<String>) -> Result<bool, ImportError> {
-        let path = format!("blobs/sha256/{}", digest.hex());
+        let path = digest.layout_path();
         match self.resolve(&path) {
             Some(Content::Kept(bytes)) => {
-                let found = self.store.write_blob(bytes, self.lease)?;
+                let found = self.store.write_blob_by(digest.algorithm(), bytes, self.lease)?;
                 if found != *digest {
                     return Err(StoreError::Corrupt { expected: digest.clone(), found }.into());
                 }

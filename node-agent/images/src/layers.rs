@@ -195,12 +195,12 @@ impl Store {
         let blob = self.open_blob(&layer.digest)?;
         let extract = |source| StoreError::Extract { layer: layer.digest.to_string(), source };
         let bytes_max = bounds::unpacked_bytes_max(blob.metadata().map_or(layer.size, |meta| meta.len()));
-        let mut compressed = Hashing::new(io::BufReader::with_capacity(1 << 18, blob));
+        let mut compressed = Hashing::by(layer.digest.algorithm(), io::BufReader::with_capacity(1 << 18, blob));
         let mut outcome = Ok(0);
         let mut diff_id = None;
         match compression::decompress(&mut compressed) {
             Ok(plain) => {
-                let mut plain = Hashing::new(plain);
+                let mut plain = Hashing::by(layer.diff_id.algorithm(), plain);
                 outcome = unpack::unpack(&mut plain, bytes_max, path, lower).map_err(extract);
                 if outcome.is_ok() {
                     // What follows the archive's end belongs to the digest.

@@ -31,8 +31,10 @@ mod reference;
 mod referrers;
 pub mod registry;
 mod remote;
+mod removal;
 mod room;
 mod send;
+mod sparse;
 mod store;
 #[cfg(test)]
 mod testing;
@@ -46,17 +48,19 @@ pub use digest::{Digest, DigestError};
 pub use error::{ExtractError, StoreError, chain};
 pub use export::{ExportError, ExportFormat, export};
 pub use gc::{Collected, UPLOAD_GRACE};
-pub use image::{Image, Layer, NameRecord, Removed};
+pub use image::{Image, Layer, NameRecord};
 pub use import::{ImportError, ImportOptions, Imported, import};
 pub use layers::RootfsLayers;
 pub use lease::{Lease, Pin};
 pub use login::{LoginError, check_login};
 pub use platform::Platform;
 pub use progress::{Event, Progress};
+pub use proxies::proxy_for;
 pub use pull::{PullError, fetch_content, pull};
 pub use push::{PushError, push};
 pub use reference::{DEFAULT_HOST, DEFAULT_TAG, Reference, ReferenceError};
 pub use remote::{Mirror, RegistryOptions};
+pub use removal::Removed;
 pub use store::{Claim, Ingest, Store};
 
 /// Directories and files for root alone; the store closes its own.

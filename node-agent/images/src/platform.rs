@@ -27,8 +27,8 @@ impl Platform {
         Self { os: "linux".to_owned(), architecture: architecture.to_owned() }
     }
 
-    /// The manifest for this platform: the first that fits without a variant, else the first that fits. An entry without a platform fits if it
-    /// is the only one.
+    /// The manifest for this platform: the first that fits without a variant, else the first that fits. On amd64, one for 386 will do if there
+    /// is no other. An entry without a platform fits if it is the only one.
     ///
     /// # Errors
     /// `NoPlatform` if none fits.
@@ -37,6 +37,12 @@ impl Platform {
         let plain = |descriptor: &&&Descriptor| descriptor.platform().as_ref().is_none_or(|platform| platform.variant().is_none());
         if let Some(chosen) = fitting.iter().find(plain).or(fitting.first()) {
             return Ok(chosen);
+        }
+        if self.architecture == "amd64" {
+            let narrow = Self { os: self.os.clone(), architecture: "386".to_owned() };
+            if let Some(chosen) = manifests.iter().find(|descriptor| narrow.fits(descriptor)) {
+                return Ok(chosen);
+            }
         }
         if let [only] = manifests
             && only.platform().is_none()
@@ -64,5 +70,28 @@ impl Platform {
 impl fmt::Display for Platform {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.os, self.architecture)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn chosen(machine: &str, offered: &[&str]) -> Option<String> {
+        let descriptor = |architecture: &&str| {
+            let platform = serde_json::json!({"os": "linux", "architecture": architecture});
+            serde_json::from_value(serde_json::json!({"mediaType": "a/b", "digest": Digest::of(b""), "size": 0, "platform": platform}))
+                .unwrap()
+        };
+        let manifests: Vec<Descriptor> = offered.iter().map(descriptor).collect();
+        let machine = Platform { os: "linux".to_owned(), architecture: machine.to_owned() };
+        Some(machine.choose(&Digest::of(b""), &manifests).ok()?.platform().as_ref()?.architecture().to_string())
+    }
+
+    #[test]
+    fn amd64_takes_386_where_there_is_nothing_better() {
+        assert_eq!(chosen("amd64", &["386", "amd64"]).as_deref(), Some("amd64"));
+        assert_eq!(chosen("amd64", &["arm64", "386"]).as_deref(), Some("386"));
+        assert_eq!(chosen("arm64", &["amd64", "386"]), None);
     }
 }

@@ -59,6 +59,11 @@ impl Proxies {
     }
 }
 
+/// The address of the proxy that this process's environment names for requests to this one, if they go through any.
+pub fn proxy_for(address: &str) -> Option<String> {
+    Proxies::from_environment().of(&Url::parse(address).ok()?).map(String::from)
+}
+
 /// A proxy's address; `http://` may be left out.
 fn proxy(text: &str) -> Option<Url> {
     let with_host = |text: &str| Url::parse(text).ok().filter(Url::has_host);

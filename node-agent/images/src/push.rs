@@ -114,11 +114,26 @@ impl Push<'_> {
         self.progress.report(Event::Started { layers: plan.blobs.len(), bytes_total });
         stream::iter(plan.blobs.iter().map(Ok)).try_for_each_concurrent(PARALLEL_BLOBS, |(digest, size)| self.blob(digest, *size)).await?;
         for (digest, media_type) in &plan.manifests {
-            self.remote.put_manifest(Some(digest), media_type, self.read(digest)?).await?;
+            self.manifest(Some(digest), digest, media_type).await?;
         }
         let (digest, media_type) = &plan.target;
-        self.remote.put_manifest(None, media_type, self.read(digest)?).await?;
-        Ok(digest.clone())
+        self.manifest(None, digest, media_type).await?;
+        // under a tag, registries know a manifest by its sha256
+        Ok(if self.remote.selector(None).contains(':') { digest.clone() } else { Digest::of(&self.read(digest)?) })
+    }
+
+    /// Sent again only when the registry asks for that: one that has failed may have thought about it for minutes.
+    async fn manifest(&self, name: Option<&Digest>, digest: &Digest, media_type: &str) -> Result<(), Error> {
+        let mut attempt = 1;
+        loop {
+            let Err(error) = self.remote.put_manifest(name, media_type, self.read(digest)?).await else { return Ok(()) };
+            let Some(wait) = error.retry_after().filter(|_| attempt < ATTEMPTS_MAX && classify(&error) == Failure::Transient) else {
+                return Err(error);
+            };
+            self.progress.report(Event::Retrying { attempt, error: chain(&error) });
+            tokio::time::sleep(wait.max(backoff(attempt))).await;
+            attempt += 1;
+        }
     }
 
     fn read(&self, digest: &Digest) -> io::Result<Vec<u8>> {
@@ -131,7 +146,7 @@ impl Push<'_> {
             match self.try_blob(digest, size).await {
                 Err(error) if attempt < ATTEMPTS_MAX && classify(&error) == Failure::Transient => {
                     self.progress.report(Event::Retrying { attempt, error: chain(&error) });
-                    tokio::time::sleep(backoff(attempt)).await;
+                    tokio::time::sleep(error.retry_after().unwrap_or_default().max(backoff(attempt))).await;
                     attempt += 1;
                 }
                 outcome => return outcome,

@@ -239,8 +239,8 @@ fn parse_digest(text: &str) -> Result<Digest, ReferenceError> {
         return Err(ReferenceError::Format);
     }
     match (algorithm, digits.len()) {
-        ("sha256", 64) => text.parse().map_err(|_upper_case_digits| ReferenceError::Format),
-        ("sha256", _) => Err(ReferenceError::DigestLength),
+        ("sha256", 64) | ("sha512", 128) => text.parse().map_err(|_upper_case_digits| ReferenceError::Format),
+        ("sha256" | "sha512", _) => Err(ReferenceError::DigestLength),
         _ => Err(ReferenceError::DigestAlgorithm),
     }
 }
@@ -337,7 +337,7 @@ mod tests {
         assert_eq!(error(&format!("k.io/{}", "a".repeat(256))), "repository name must not be more than 255 characters");
         assert_eq!(error(&format!("a:{}", "t".repeat(129))), "invalid reference format");
         assert_eq!(error(&format!("a@sha256:{}", "a".repeat(40))), "invalid checksum digest length");
-        assert_eq!(error(&format!("a@sha512:{}", "a".repeat(128))), "unsupported digest algorithm");
+        assert_eq!(error(&format!("a@sha384:{}", "a".repeat(96))), "unsupported digest algorithm");
     }
 
     #[test]

@@ -76,6 +76,8 @@ pub(crate) enum Failure {
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// Between two pieces of a body.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
+/// A registry that wants to be left alone for longer is not waited for: its user hears of it instead.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 const USER_AGENT: &str = concat!("trierarch/", env!("CARGO_PKG_VERSION"));
 
 /// All ways to ask for an image, in order: mirrors, then its host with each of our credentials.
@@ -179,6 +181,8 @@ async fn on_own_thread(make: impl FnOnce() -> reqwest::Result<reqwest::Client> +
 /// Sorts an error of the registry client.
 pub(crate) fn classify(error: &Error) -> Failure {
     match error {
+        Error::Later { wait, .. } if *wait <= RETRY_AFTER_MAX => Failure::Transient,
+        Error::TokenRefused { status, .. } if status.as_u16() == 429 || status.is_server_error() => Failure::Transient,
         Error::Refused { errors, .. } => {
             let has = |codes: &[&str]| errors.iter().any(|entry| codes.contains(&entry.code.as_str()));
             if has(&["MANIFEST_UNKNOWN", "NAME_UNKNOWN", "BLOB_UNKNOWN", "NOT_FOUND"]) {

@@ -5,7 +5,8 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
-use std::io::{self, Read, Write};
+use std::fs::File;
+use std::io::{self, Read, Seek as _, SeekFrom, Write};
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,7 @@ use tar::{Archive, Entry, EntryType};
 use crate::bounds::{DEPTH_MAX, ENTRIES_MAX, Meter, shown};
 use crate::error::ExtractError;
 use crate::room::Room;
+use crate::sparse::{self, Sparse};
 use crate::tree::{Attributes, Tree, TreePath, finish_file};
 
 const WHITEOUT_PREFIX: &[u8] = b".wh.";
@@ -99,7 +101,8 @@ impl Extraction<'_> {
         if kind == EntryType::XGlobalHeader {
             return Ok(());
         }
-        let name = entry.path_bytes().into_owned();
+        let sparse = Sparse::of(entry).map_err(ExtractError::Archive)?;
+        let name = sparse.as_ref().and_then(|sparse| sparse.name.clone()).unwrap_or_else(|| entry.path_bytes().into_owned());
         let text = || shown(&name);
         let io = |action: &'static str| {
             let name = text();
@@ -119,7 +122,7 @@ impl Extraction<'_> {
                 self.tree.directory(&path, &attributes).map_err(io("create"))?;
                 self.remember_time(path, attributes.mtime)?;
             }
-            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => self.file(entry, &path, &attributes)?,
+            EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => self.file(entry, sparse, &path, &attributes)?,
             EntryType::Link => {
                 let target = entry.link_name_bytes().unwrap_or_default().into_owned();
                 let target_text = shown(&target);
@@ -152,32 +155,62 @@ impl Extraction<'_> {
         Ok(())
     }
 
-    fn file(&mut self, entry: &mut Entry<'_, impl Read>, path: &TreePath, attributes: &Attributes) -> Result<(), ExtractError> {
+    fn file(
+        &mut self,
+        entry: &mut impl Read,
+        sparse: Option<Sparse>,
+        path: &TreePath,
+        attributes: &Attributes,
+    ) -> Result<(), ExtractError> {
         let name = shown(path.to_path().as_os_str().as_bytes());
         let io = |action: &'static str| {
             let name = name.clone();
             move |source| ExtractError::Io { action, name, source }
         };
         let mut file = self.tree.create_file(path).map_err(io("create"))?;
+        match sparse {
+            None => self.copy(entry, &mut file, &name).map(drop)?,
+            Some(sparse) => {
+                let mut holes = sparse.size;
+                for (offset, length) in sparse.parts(entry).map_err(ExtractError::Archive)? {
+                    file.seek(SeekFrom::Start(offset)).map_err(io("write"))?;
+                    if self.copy(&mut entry.by_ref().take(length), &mut file, &name)? != length {
+                        return Err(ExtractError::Archive(sparse::invalid("has less content than its map")));
+                    }
+                    holes -= length;
+                }
+                self.count(holes)?;
+                file.set_len(sparse.size).map_err(io("write"))?;
+            }
+        }
+        finish_file(&file, attributes).map_err(io("set attributes of"))
+    }
+
+    /// Returns how many bytes there were.
+    fn copy(&mut self, content: &mut impl Read, file: &mut File, name: &str) -> Result<u64, ExtractError> {
+        let failed = |source| ExtractError::Io { action: "write", name: name.to_owned(), source };
+        let before = self.bytes;
         loop {
-            let count = match entry.read(&mut self.buffer) {
+            let count = match content.read(&mut self.buffer) {
+                Ok(0) => return Ok(self.bytes - before),
                 Ok(count) => count,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
                 Err(error) => return Err(ExtractError::Archive(error)),
             };
-            if count == 0 {
-                break;
-            }
-            file.write_all(&self.buffer[..count]).map_err(io("write"))?;
-            self.bytes += count as u64;
-            // The holes of a sparse file are in no archive, and on the disk all the same.
-            if self.bytes > self.bytes_max {
-                let problem = format!("its files have more than {} GiB", self.bytes_max >> 30);
-                return Err(ExtractError::Archive(io::Error::new(io::ErrorKind::InvalidData, problem)));
-            }
-            self.room.wrote(count as u64).map_err(io("write"))?;
+            file.write_all(&self.buffer[..count]).map_err(failed)?;
+            self.count(count as u64)?;
+            self.room.wrote(count as u64).map_err(failed)?;
         }
-        finish_file(&file, attributes).map_err(io("set attributes of"))
+    }
+
+    /// The holes of a sparse file count, too: they are in no archive, and fill the disk of whoever copies the file.
+    fn count(&mut self, bytes: u64) -> Result<(), ExtractError> {
+        self.bytes = self.bytes.saturating_add(bytes);
+        if self.bytes > self.bytes_max {
+            let problem = format!("its files have more than {} GiB", self.bytes_max >> 30);
+            return Err(ExtractError::Archive(io::Error::new(io::ErrorKind::InvalidData, problem)));
+        }
+        Ok(())
     }
 
     /// Whether the name was a whiteout, so that nothing remains to be done.

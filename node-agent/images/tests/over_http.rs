@@ -370,3 +370,89 @@ async fn a_token_is_fetched_where_the_registry_says() {
     let changed = add_image(&ours, &image.to_string(), b"y");
     assert_eq!(push(&ours, &changed, &image, &options, Progress::none()).await.unwrap(), changed.target);
 }
+
+#[tokio::test]
+async fn an_identity_token_is_exchanged_as_oauth2_says() {
+    let ((_a, ours), (_b, theirs)) = (store(), store());
+    add_image(&theirs, "registry.cluster.local/app:v1", b"x");
+    const FORM: &str = "grant_type=refresh_token&client_id=trierarch&refresh_token=a%2Bb&scope=repository%3Aapp%3Apull&service=test";
+    let tokens = start(&theirs, |request| match request.method().as_str() {
+        "POST" if request.headers()["content-type"] == "application/x-www-form-urlencoded" => {
+            Verdict::TextFor(FORM, r#"{"access_token":"t"}"#)
+        }
+        _ => Verdict::Answer(401, Vec::new()),
+    })
+    .await;
+    let realm = format!("Bearer realm=\"http://{tokens}/token\",service=\"test\"");
+    let host = start(&theirs, move |request| match request.headers().get("authorization").is_some_and(|value| value == "Bearer t") {
+        true => Verdict::Pass,
+        false => Verdict::Answer(401, vec![("www-authenticate", realm.clone())]),
+    })
+    .await;
+    let mut options = RegistryOptions { insecure_hosts: vec![host.clone()], ..RegistryOptions::default() };
+    // as `az acr login` leaves it
+    let login = serde_json::json!({"auths": {&host: {"auth": "MDAwMDo=", "identitytoken": "a+b"}}});
+    options.keychain.add_docker_config(login.to_string().as_bytes()).unwrap();
+    pull(&ours, &name(&format!("{host}/app:v1")), &options, Progress::none()).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_registry_is_left_alone_for_as_long_as_it_asks() {
+    let ((_a, ours), (_b, theirs)) = (store(), store());
+    let image = add_image(&theirs, "k.io/app:v1", b"x");
+    // The first request for this part of a path is refused; says when each came.
+    let busy = async |part: &'static str, seconds: &'static str| {
+        let times = Arc::new(parking_lot::Mutex::new(Vec::new()));
+        let log = Arc::clone(&times);
+        let host = start(&theirs, move |request| {
+            let mut log = log.lock();
+            log.extend(request.uri().path().contains(part).then(tokio::time::Instant::now));
+            match request.uri().path().contains(part) && log.len() == 1 {
+                true => Verdict::Answer(429, vec![("retry-after", seconds.to_owned())]),
+                false => Verdict::Pass,
+            }
+        });
+        (mirror(&host.await), times)
+    };
+    let (app, (_c, third)) = (name("k.io/app:v1"), store());
+    let (manifests, blobs, pushes) = (busy("/manifests/", "1").await, busy("/blobs/", "1").await, busy("/manifests/", "1").await);
+    let (first, second, pushed) = tokio::join!(
+        pull(&ours, &app, &manifests.0, Progress::none()),
+        pull(&third, &app, &blobs.0, Progress::none()),
+        push(&theirs, &image, &app, &pushes.0, Progress::none())
+    );
+    assert_eq!([first.unwrap().target, second.unwrap().target, pushed.unwrap()], [(); 3].map(|()| image.target.clone()));
+    for (_, times) in [manifests, blobs, pushes] {
+        let times = times.lock();
+        assert!((*times.last().unwrap() - times[0]).as_secs() >= 1, "{times:?}");
+    }
+    let (options, times) = busy("/manifests/", "21600").await;
+    let error = pull(&ours, &app, &options, Progress::none()).await.unwrap_err().to_string();
+    assert!(error.contains("tried again in 21600 s") && times.lock().len() == 1, "{error}");
+}
+
+#[tokio::test]
+async fn an_image_of_sha512_is_imported_pulled_and_unpacked() {
+    use sha2::Digest as _;
+    let of = |bytes: &[u8]| format!("sha512:{}", hex::encode(sha2::Sha512::digest(bytes)));
+    let described = |kind: &str, bytes: &[u8]| serde_json::json!({"mediaType": format!("application/vnd.oci.image.{kind}"), "digest": of(bytes), "size": bytes.len()});
+    let data = vec![5; 5_000_000];
+    // an empty blob has no range to ask for
+    let layers = [Vec::new(), tar(&[("data", &data)])];
+    let rootfs = serde_json::json!({"type": "layers", "diff_ids": layers.each_ref().map(|layer| of(layer))});
+    let config = serde_json::json!({"architecture": "amd64", "os": "linux", "rootfs": rootfs}).to_string().into_bytes();
+    let manifest = serde_json::json!({
+        "schemaVersion": 2, "config": described("config.v1+json", &config), "layers": layers.each_ref().map(|layer| described("layer.v1.tar", layer)),
+    });
+    let manifest = manifest.to_string().into_bytes();
+    let index = serde_json::json!({"schemaVersion": 2, "manifests": [described("manifest.v1+json", &manifest)]}).to_string();
+    let blobs = [&layers[0], &layers[1], &config, &manifest].map(|blob| (format!("blobs/{}", of(blob).replace(':', "/")), blob));
+    let mut files: Vec<(&str, &[u8])> = blobs.iter().map(|(path, blob)| (path.as_str(), blob.as_slice())).collect();
+    files.push(("index.json", index.as_bytes()));
+    let ((_a, ours), (_b, theirs)) = (store(), store());
+    let options = ImportOptions { name: Some(name("k.io/app:v1")), ..ImportOptions::default() };
+    import(&theirs, &tar(&files)[..], &options, &Progress::none()).unwrap();
+    let host = start(&theirs, server::pass_everything).await;
+    let pulled = pull(&ours, &name(&format!("k.io/app@{}", of(&manifest))), &mirror(&host), Progress::none()).await.unwrap();
+    assert!(pulled.id.as_str() == of(&config) && content(&pulled, &ours) == data);
+}

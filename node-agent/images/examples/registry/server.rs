@@ -25,6 +25,9 @@ pub(crate) enum Verdict {
     /// This is the answer, with status 200.
     #[allow(dead_code, reason = "for tests that share this file")]
     Text(&'static str),
+    /// The answer, with status 200, to a request with this body; others get 400.
+    #[allow(dead_code, reason = "for tests that share this file")]
+    TextFor(&'static str, &'static str),
     /// An answer with this status whose body never ends.
     #[allow(dead_code, reason = "for tests that share this file")]
     Endless(u16),
@@ -61,6 +64,14 @@ pub(crate) async fn serve(
                         Verdict::Answer(status, headers) => fixed(status, &headers),
                         Verdict::Text(text) => {
                             Response::new(Full::new(Bytes::from_static(text.as_bytes())).map_err(|never| match never {}).boxed())
+                        }
+                        Verdict::TextFor(wanted, text) => {
+                            match request.into_body().collect().await.is_ok_and(|body| body.to_bytes() == wanted) {
+                                true => {
+                                    Response::new(Full::new(Bytes::from_static(text.as_bytes())).map_err(|never| match never {}).boxed())
+                                }
+                                false => fixed(400, &[]),
+                            }
                         }
                         Verdict::Endless(status) => endless(status),
                         Verdict::Pass => answer(&registry, request, None).await,

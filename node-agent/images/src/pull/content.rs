@@ -26,7 +26,7 @@ pub async fn fetch_content(store: &Store, name: &Reference, digest: &Digest, opt
     let lease = Arc::new(blocking(store, &reference, |store| store.lease()).await?);
     let work = Pull { store, reference: &reference, progress: Progress::none(), lease, unfinished: Unfinished::default() };
     let (source, _, bytes) = work.resolve(options).await?;
-    work.keep(bytes).await?;
+    work.keep(digest, bytes).await?;
     let mut seen = HashSet::from([digest.clone()]);
     let mut waiting = vec![digest.clone()];
     while let Some(next) = waiting.pop() {
@@ -36,7 +36,7 @@ pub async fn fetch_content(store: &Store, name: &Reference, digest: &Digest, opt
             Some(bytes) => bytes,
             None => match work.manifest(&source, Some(&next)).await {
                 Ok(bytes) => {
-                    work.keep(bytes.clone()).await?;
+                    work.keep(&next, bytes.clone()).await?;
                     bytes
                 }
                 // an index names images for other machines, which the source need not have

@@ -9,7 +9,7 @@ use futures::future::BoxFuture;
 use futures::{TryStreamExt, stream};
 use oci_spec::image::{ImageIndex, ImageManifest};
 
-use crate::digest::Digest;
+use crate::digest::{Algorithm, Digest};
 use crate::download::{Download, DownloadError, Unfinished};
 use crate::error::{StoreError, chain};
 use crate::fetch::{self, Purpose, Remote};
@@ -120,8 +120,8 @@ impl Pull<'_> {
         let (manifest, found) = self.manifest_for_platform(&source, &target, bytes).await?;
         self.fetch_blobs(&source, &manifest).await?;
         // Last, since a manifest keeps what it names: of a pull that was given up nothing does.
-        for bytes in found {
-            self.keep(bytes).await?;
+        for (digest, bytes) in found {
+            self.keep(&digest, bytes).await?;
         }
         if let Err(error) = self.unpack(&target).await {
             // A blob that was here and turned out to be damaged is gone now: fetch it once more.
@@ -155,7 +155,7 @@ impl Pull<'_> {
                 }
             };
             match self.manifest(&source, None).await {
-                Ok(bytes) => return Ok((source, Digest::of(&bytes), bytes)),
+                Ok(bytes) => return Ok((source, Algorithm::of(self.reference.digest()).digest(&bytes), bytes)),
                 Err(error) => {
                     let reason = chain(&error);
                     tracing::debug!(image = %self.reference, source = endpoint.label, error = reason, "A registry did not resolve an image");
@@ -178,7 +178,7 @@ impl Pull<'_> {
                 Ok(bytes) => return Ok(bytes),
                 Err(error) if attempt < ATTEMPTS_MAX && classify(&error) == Failure::Transient => {
                     self.progress.report(Event::Retrying { attempt, error: chain(&error) });
-                    tokio::time::sleep(backoff(attempt)).await;
+                    tokio::time::sleep(error.retry_after().unwrap_or_default().max(backoff(attempt))).await;
                     attempt += 1;
                 }
                 Err(error) => return Err(error),
@@ -192,21 +192,21 @@ impl Pull<'_> {
         source: &Remote,
         target: &Digest,
         bytes: Vec<u8>,
-    ) -> Result<(ImageManifest, Vec<Vec<u8>>), PullError> {
+    ) -> Result<(ImageManifest, Vec<(Digest, Vec<u8>)>), PullError> {
         let invalid = |what: &'static str, digest: &Digest| {
             let digest = digest.clone();
             move |source| self.broken(StoreError::Invalid { what, digest, source })
         };
         let index = is_index(&media_type_of(&bytes, target).map_err(|source| self.broken(source))?);
         if !index {
-            return Ok((serde_json::from_slice(&bytes).map_err(invalid("image manifest", target))?, vec![bytes]));
+            return Ok((serde_json::from_slice(&bytes).map_err(invalid("image manifest", target))?, vec![(target.clone(), bytes)]));
         }
         let index: ImageIndex = serde_json::from_slice(&bytes).map_err(invalid("image index", target))?;
         let chosen = Platform::of_this_machine().choose(target, index.manifests()).and_then(descriptor_digest);
         let chosen = chosen.map_err(|source| self.broken(source))?;
         let found = self.manifest(source, Some(&chosen)).await.map_err(|error| self.not_copied(&chosen, chain(&error)))?;
         let manifest = serde_json::from_slice(&found).map_err(invalid("image manifest", &chosen))?;
-        Ok((manifest, vec![bytes, found]))
+        Ok((manifest, vec![(target.clone(), bytes), (chosen, found)]))
     }
 
     async fn fetch_blobs(&self, source: &Remote, manifest: &ImageManifest) -> Result<(), PullError> {
@@ -256,7 +256,7 @@ impl Pull<'_> {
                 return Err(self.not_copied(&digest, reason));
             }
             self.progress.report(Event::Retrying { attempt, error: reason });
-            tokio::time::sleep(backoff(attempt)).await;
+            tokio::time::sleep(error.retry_after().unwrap_or_default().max(backoff(attempt))).await;
             attempt += 1;
         }
     }
@@ -266,9 +266,9 @@ impl Pull<'_> {
         blocking(self.store, self.reference, move |store| store.unpack(&*store.parse(&target)?, &progress).map(drop)).await
     }
 
-    async fn keep(&self, bytes: Vec<u8>) -> Result<(), PullError> {
-        let lease = Arc::clone(&self.lease);
-        blocking(self.store, self.reference, move |store| store.write_blob(&bytes, &lease).map(drop)).await
+    async fn keep(&self, digest: &Digest, bytes: Vec<u8>) -> Result<(), PullError> {
+        let (lease, algorithm) = (Arc::clone(&self.lease), digest.algorithm());
+        blocking(self.store, self.reference, move |store| store.write_blob_by(algorithm, &bytes, &lease).map(drop)).await
     }
 
     fn broken(&self, source: StoreError) -> PullError {

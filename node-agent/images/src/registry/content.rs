@@ -10,14 +10,17 @@ use serde_json::Value;
 use tokio::io::{AsyncReadExt, AsyncSeekExt};
 
 use super::response::{DOCKER_CONTENT_DIGEST, Refusal, empty, full, set};
-use super::route::Repository;
+use super::route::{Query, Repository};
 use super::{Body, Registry, blocking};
 use crate::MANIFEST_BYTES_MAX;
-use crate::digest::Digest;
+use crate::digest::{Algorithm, Digest};
 use crate::error::StoreError;
 use crate::image::{is_index, media_type_of};
 
 const OCI_SUBJECT: HeaderName = HeaderName::from_static("oci-subject");
+const OCI_TAG: HeaderName = HeaderName::from_static("oci-tag");
+/// Tags that one request may give: the masters agree on each.
+const TAGS_MAX: usize = 100;
 /// The size of the pieces a blob is sent in.
 const PIECE_BYTES: usize = 128 << 10;
 
@@ -42,11 +45,12 @@ impl Registry {
         Ok(response)
     }
 
-    /// `PUT` of a manifest: it gets its name only when all it needs is here.
+    /// `PUT` of a manifest: it gets its name only when all it needs is here. `?tag=` gives it more: no other way leads from a tag to a sha512.
     pub(super) async fn put_manifest<B, E>(
         &self,
         repository: &Repository,
         selector: &str,
+        query: &Query,
         headers: &HeaderMap,
         body: B,
     ) -> Result<Response<Body>, Refusal>
@@ -56,10 +60,15 @@ impl Registry {
     {
         let name = repository.image(selector).ok_or_else(|| match selector.contains(':') {
             true => Refusal::digest_invalid(selector),
-            false => Refusal::new(StatusCode::BAD_REQUEST, "TAG_INVALID", format!("invalid tag {selector:?}")),
+            false => tag_invalid(selector),
         })?;
+        let tagged = |tag: &str| name.with_tag(tag).map_err(|_invalid| tag_invalid(tag));
+        let tags = query.all("tag").map(tagged).collect::<Result<Vec<_>, _>>()?;
+        if tags.len() > TAGS_MAX {
+            return Err(Refusal::new(StatusCode::URI_TOO_LONG, "TAG_INVALID", format!("a request may give {TAGS_MAX} tags")));
+        }
         let bytes = read_manifest(body).await?;
-        let digest = Digest::of(&bytes);
+        let digest = Algorithm::of(name.digest()).digest(&bytes);
         if name.digest().is_some_and(|wanted| *wanted != digest) {
             return Err(Refusal::digest_invalid(selector));
         }
@@ -80,7 +89,7 @@ impl Registry {
             if let Some(missing) = store.missing(&manifest, is_index(&media_type)) {
                 return Err(StoreError::MissingBlob { digest: missing });
             }
-            store.write_blob(&stored, &lease)?;
+            store.write_blob_by(target.algorithm(), &stored, &lease)?;
             if let Some(subject) = referrer {
                 store.add_referrer(&subject, &target)?;
             }
@@ -91,7 +100,12 @@ impl Registry {
             "BLOB_UNKNOWN" => Refusal { code: "MANIFEST_BLOB_UNKNOWN", ..refusal },
             _ => refusal,
         })?;
-        let named = self.names.set(&name, &digest).await;
+        let mut named = self.names.set(&name, &digest).await;
+        for tag in &tags {
+            if named.is_ok() {
+                named = self.names.set(tag, &digest).await;
+            }
+        }
         blocking(move || {
             drop(lease);
             Ok(())
@@ -101,6 +115,9 @@ impl Registry {
         let mut response = empty(StatusCode::CREATED);
         set(&mut response, LOCATION, &repository.location(&format!("manifests/{digest}")));
         set(&mut response, DOCKER_CONTENT_DIGEST, digest.as_str());
+        for tag in query.all("tag").filter_map(|tag| tag.parse().ok()) {
+            response.headers_mut().append(OCI_TAG, tag);
+        }
         if let Some(subject) = subject {
             set(&mut response, OCI_SUBJECT, subject.as_str());
         }
@@ -158,6 +175,10 @@ impl Registry {
     }
 }
 
+fn tag_invalid(tag: &str) -> Refusal {
+    Refusal::new(StatusCode::BAD_REQUEST, "TAG_INVALID", format!("invalid tag {tag:?}"))
+}
+
 async fn read_manifest<B, E>(mut body: B) -> Result<Vec<u8>, Refusal>
 where
     B: Stream<Item = Result<Bytes, E>> + Unpin,
@@ -187,11 +208,8 @@ fn byte_range(text: &str, size: u64) -> Option<Result<(u64, u64), ()>> {
         (start, "") => (start.parse().ok()?, u64::MAX),
         (start, end) => (start.parse().ok()?, end.parse().ok()?),
     };
-    if start > end {
-        return None;
-    }
     Some(match last {
-        Some(last) if start <= last => Ok((start, end.min(last))),
+        Some(last) if start <= end.min(last) => Ok((start, end.min(last))),
         _ => Err(()),
     })
 }
@@ -208,7 +226,7 @@ mod tests {
         assert_eq!(byte_range("bytes=-5", 100), Some(Ok((95, 99))));
         assert_eq!(byte_range("bytes=100-", 100), Some(Err(())));
         assert_eq!(byte_range("bytes=0-0", 0), Some(Err(())));
-        assert_eq!(byte_range("bytes=9-3", 100), None);
+        assert_eq!(byte_range("bytes=9-3", 100), Some(Err(())));
         assert_eq!(byte_range("bytes=0-1,3-4", 100), None);
         assert_eq!(byte_range("items=0-1", 100), None);
     }

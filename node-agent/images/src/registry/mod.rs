@@ -123,7 +123,7 @@ impl Registry {
             Route::Referrers(repository, digest) if reads => self.referrers(repository, digest, &query).await,
             Route::Manifest(repository, selector) => match *method {
                 _ if reads => self.manifest(repository, selector, method == Method::HEAD).await,
-                Method::PUT => self.put_manifest(repository, selector, headers, body).await,
+                Method::PUT => self.put_manifest(repository, selector, &query, headers, body).await,
                 Method::DELETE => self.delete_manifest(repository, selector).await,
                 _ => Err(Refusal::unsupported()),
             },

@@ -29,7 +29,11 @@ impl Refusal {
     }
 
     pub(super) fn digest_invalid(text: &str) -> Self {
-        Self::new(StatusCode::BAD_REQUEST, "DIGEST_INVALID", format!("{text:?} is not a sha256 digest, or the content has another one"))
+        Self::new(
+            StatusCode::BAD_REQUEST,
+            "DIGEST_INVALID",
+            format!("{text:?} is not a sha256 or sha512 digest, or the content has another one"),
+        )
     }
 
     pub(super) fn blob_unknown(digest: &Digest) -> Self {

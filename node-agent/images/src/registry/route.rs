@@ -46,6 +46,11 @@ impl Query {
     pub(super) fn get(&self, key: &str) -> Option<&str> {
         self.pairs.iter().find(|(name, _)| name == key).map(|(_, value)| value.as_str())
     }
+
+    /// The values of a parameter that may be repeated.
+    pub(super) fn all<'a>(&'a self, key: &'a str) -> impl Iterator<Item = &'a str> {
+        self.pairs.iter().filter(move |(name, _)| name == key).map(|(_, value)| value.as_str())
+    }
 }
 
 impl Repository {
@@ -93,7 +98,8 @@ impl Route {
             _ => return None,
         };
         let spelled = name.join("/");
-        let last = parts.last().map(|last| (*last).to_owned()).unwrap_or_default();
+        // some clients escape the colon of a digest
+        let last = parts.last().map(|last| last.replace("%3A", ":").replace("%3a", ":")).unwrap_or_default();
         Some(match repository(&spelled, query.get("ns"), config) {
             Some(repository) => make(repository, last),
             None => Self::BadName(spelled),
@@ -173,6 +179,7 @@ mod tests {
             ("/v2/registry.k8s.io/pause/manifests/3.10", "", "registry.k8s.io/pause"),
             ("/v2/docker.io/busybox/manifests/1", "", "docker.io/library/busybox"),
             ("/v2/a/blobs/sha256:x", "", "registry.cluster.local/a sha256:x"),
+            ("/v2/a/blobs/sha256%3Ax", "", "registry.cluster.local/a sha256:x"),
             ("/v2/a/blobs/uploads/", "", "registry.cluster.local/a"),
             ("/v2/a/blobs/uploads", "", "registry.cluster.local/a"),
             ("/v2/a/blobs/uploads/u1", "", "registry.cluster.local/a u1"),

@@ -2,7 +2,7 @@ use futures::{StreamExt, stream};
 use http::Request;
 
 use super::*;
-use crate::digest::Digest;
+use crate::digest::{Algorithm, Digest};
 use crate::reference::Reference;
 use crate::testing::{archive, config, file, store};
 
@@ -229,6 +229,8 @@ async fn a_deleted_digest_is_gone_from_its_repository_only() {
     let kind = ("content-type", "application/vnd.oci.image.index.v1+json");
     assert_eq!(client.send("PUT", "/v2/app/manifests/all", &[kind], index.to_string().as_bytes()).await.status, 201);
     assert_eq!(client.get(&format!("/v2/app/{by_digest}")).await.body, manifest);
+    let images = client.registry.store.list().unwrap();
+    assert!(images.len() == 2 && images.iter().all(|image| !image.names.is_empty()), "and is no leftover that prune would take");
 }
 
 #[tokio::test]
@@ -245,6 +247,7 @@ async fn referrers_find_what_is_about_an_image() {
     let digest = Digest::of(&signature);
     let put = client.send("PUT", &format!("/v2/app/manifests/{digest}"), &[MANIFEST_TYPE], &signature).await;
     assert_eq!((put.status, put.header("oci-subject")), (201, subject.as_str()));
+    assert!(matches!(client.registry.store.parse(&digest), Err(StoreError::Unusable { .. })), "it is no broken image to warn of");
     let found = client.get(&format!("/v2/app/referrers/{subject}")).await.json();
     assert_eq!(found["manifests"][0]["digest"], digest.as_str());
     assert_eq!(
@@ -280,4 +283,28 @@ async fn what_is_wrong_is_said_in_the_protocols_words() {
     }
     let large = vec![b' '; usize::try_from(crate::MANIFEST_BYTES_MAX).unwrap() + 1];
     assert_eq!(client.send("PUT", "/v2/app/manifests/v1", &[], &large).await.status, 413);
+}
+
+#[tokio::test]
+async fn sha512_is_taken_checked_and_collected() {
+    let client = Client::new();
+    let of = |bytes: &[u8]| Algorithm::Sha512.digest(bytes);
+    let manifest = serde_json::json!({
+        "schemaVersion": 2, "mediaType": MANIFEST_TYPE.1, "layers": [], "config": { "mediaType": "a/b", "digest": of(b"{}"), "size": 2 },
+    });
+    let manifest = manifest.to_string().into_bytes();
+    let path = format!("/v2/app/manifests/{}", of(&manifest));
+    assert_eq!(client.send("PUT", &path, &[MANIFEST_TYPE], &manifest).await.code(), "MANIFEST_BLOB_UNKNOWN");
+    let upload = format!("/v2/app/blobs/uploads/?digest={}", of(b"{}"));
+    assert_eq!(client.send("POST", &upload, &[], b"[]").await.code(), "DIGEST_INVALID");
+    assert_eq!(client.send("POST", &upload, &[], b"{}").await.status, 201);
+    assert_eq!(client.send("PUT", &format!("{path}?tag=-a"), &[MANIFEST_TYPE], &manifest).await.code(), "TAG_INVALID");
+    let put = client.send("PUT", &format!("{path}?tag=a&tag=b"), &[MANIFEST_TYPE], &manifest).await;
+    assert_eq!((put.status, put.headers.get_all("oci-tag").iter().count()), (201, 2));
+    let later = crate::clock::now() + 2 * crate::UPLOAD_GRACE;
+    assert_eq!(client.registry.store.gc(later).unwrap().blobs, 0);
+    let got = client.get("/v2/app/manifests/b").await;
+    assert_eq!((got.header("docker-content-digest"), &got.body), (of(&manifest).as_str(), &manifest));
+    assert_eq!(client.send("DELETE", &path, &[], b"").await.status, 202);
+    assert_eq!(client.registry.store.gc(later).unwrap().blobs, 2);
 }

@@ -139,7 +139,7 @@ impl Registry {
         let wanted = digest.clone();
         let found = blocking(move || {
             let file = fs::File::open(&path).during("open", &path)?;
-            let mut reader = Hashing::new(io::BufReader::with_capacity(1 << 18, file));
+            let mut reader = Hashing::by(wanted.algorithm(), io::BufReader::with_capacity(1 << 18, file));
             io::copy(&mut reader, &mut io::sink()).during("read", &path)?;
             let (found, _, reader) = reader.finish();
             if found != wanted {

@@ -164,10 +164,16 @@ impl Store {
         let since = modified(&path);
         match digest {
             Some(digest) => {
-                let same = self.name(name)?.is_some_and(|record| record.digest == *digest);
+                let mut record = match self.name(name)?.filter(|record| record.digest == *digest) {
+                    Some(same) => same,
+                    None => self.set_name(name, digest, &lease)?,
+                };
+                if name.digest().is_some() && !record.pushed {
+                    record.pushed = true;
+                    self.amend_name(&record)?;
+                }
                 // some file systems know whole seconds only
-                if !same || since.map(|since| since / 1000) != Some(time / 1000) {
-                    self.set_name(name, digest, &lease)?;
+                if modified(&path).map(|since| since / 1000) != Some(time / 1000) || since != modified(&path) {
                     let then = FileTimes::new().set_modified(UNIX_EPOCH + Duration::from_millis(time));
                     File::open(&path).and_then(|file| file.set_times(then)).during("set the time of", &path)?;
                 }

@@ -1,7 +1,7 @@
 //! The content store: a directory that any number of processes on one machine share without a daemon.
 //!
 //! ```text
-//! blobs/sha256/HEX     a blob, complete and synced: written as ingest/*, then renamed
+//! blobs/sha256/HEX     a blob, complete and synced: written as ingest/*, then renamed. Likewise blobs/sha512/HEX
 //! ingest/              blobs on their way in; HEX.partial can be resumed
 //! names/HEX            one record per image name; HEX is the sha256 of the name
 //! chains/HEX           one record per extracted layer chain, naming its directory; HEX is the chain's ID
@@ -33,11 +33,11 @@ use parking_lot::Mutex;
 use std::collections::HashMap;
 use tempfile::NamedTempFile;
 
-use crate::digest::{Digest, Hashing};
+use crate::digest::{Algorithm, Digest, Hashing};
 use crate::error::{IoContext, StoreError};
 use crate::image::Image;
 use crate::layers::open_to_users;
-use crate::lease::Lease;
+use crate::lease::{Lease, file_names};
 use crate::room::Room;
 use crate::{CONFIG_BYTES_MAX, private};
 
@@ -49,6 +49,8 @@ pub(crate) use self::whole::{blobs, descriptors};
 #[derive(Clone)]
 pub struct Store {
     pub(crate) inner: Arc<Inner>,
+    /// Images that only the cluster keeps are found, too.
+    pub(crate) for_cluster: bool,
 }
 
 pub(crate) struct Inner {
@@ -65,7 +67,7 @@ pub struct Ingest {
 }
 
 const DIRECTORIES: &[&str] =
-    &["blobs/sha256", "ingest", "names", "chains", "layers", "pins", "leases", "used", "uploads", "build", "referrers"];
+    &["blobs/sha256", "blobs/sha512", "ingest", "names", "chains", "layers", "pins", "leases", "used", "uploads", "build", "referrers"];
 
 impl Store {
     /// The store in this directory, which is made if it is absent.
@@ -86,7 +88,7 @@ impl Store {
         open_to_users(&empty)?;
         let lock = root.join("lock");
         File::options().create(true).append(true).open(&lock).during("create", &lock)?;
-        Ok(Self { inner: Arc::new(Inner { root, parsed: Mutex::new(HashMap::new()) }) })
+        Ok(Self { inner: Arc::new(Inner { root, parsed: Mutex::new(HashMap::new()) }), for_cluster: false })
     }
 
     /// Where it is.
@@ -131,7 +133,7 @@ impl Store {
             let problem = format!("it has more than {} MiB", CONFIG_BYTES_MAX >> 20);
             return Err(StoreError::Unusable { what: "image manifest or configuration", digest: digest.clone(), problem });
         }
-        let found = Digest::of(&bytes);
+        let found = digest.algorithm().digest(&bytes);
         if found != *digest {
             self.discard_corrupt(digest);
             return Err(StoreError::Corrupt { expected: digest.clone(), found });
@@ -144,12 +146,16 @@ impl Store {
     /// # Errors
     /// The file system refused.
     pub fn write_blob(&self, bytes: &[u8], lease: &Lease) -> Result<Digest, StoreError> {
-        let digest = Digest::of(bytes);
+        self.write_blob_by(Algorithm::Sha256, bytes, lease)
+    }
+
+    pub(crate) fn write_blob_by(&self, algorithm: Algorithm, bytes: &[u8], lease: &Lease) -> Result<Digest, StoreError> {
+        let digest = algorithm.digest(bytes);
         lease.protect(&digest)?;
         if self.has_blob(&digest, Some(bytes.len() as u64)) {
             return Ok(digest);
         }
-        let mut ingest = self.ingest()?;
+        let mut ingest = self.ingest_by(algorithm)?;
         ingest.write_all(bytes).during("write", &self.inner.root.join("ingest"))?;
         ingest.commit(Some(&digest), lease).map(|(digest, _)| digest)
     }
@@ -159,9 +165,13 @@ impl Store {
     /// # Errors
     /// The file cannot be made.
     pub fn ingest(&self) -> Result<Ingest, StoreError> {
+        self.ingest_by(Algorithm::Sha256)
+    }
+
+    pub(crate) fn ingest_by(&self, algorithm: Algorithm) -> Result<Ingest, StoreError> {
         let directory = self.inner.root.join("ingest");
         let file = tempfile::Builder::new().prefix("blob-").tempfile_in(&directory).during("create a file in", &directory)?;
-        Ok(Ingest { store: self.clone(), file: Hashing::new(file), room: Room::at(&directory) })
+        Ok(Ingest { store: self.clone(), file: Hashing::by(algorithm, file), room: Room::at(&directory) })
     }
 
     /// Reads a stored blob to its end and compares. A corrupt one is removed.
@@ -169,7 +179,7 @@ impl Store {
     /// # Errors
     /// `MissingBlob`, `Corrupt`, or the file system refused.
     pub fn verify_blob(&self, digest: &Digest) -> Result<u64, StoreError> {
-        let mut reader = Hashing::new(self.open_blob(digest)?);
+        let mut reader = Hashing::by(digest.algorithm(), self.open_blob(digest)?);
         io::copy(&mut reader, &mut io::sink()).during("read", &self.blob_path(digest))?;
         let (found, bytes, _) = reader.finish();
         if found != *digest {
@@ -189,7 +199,17 @@ impl Store {
     }
 
     pub(crate) fn blob_path(&self, digest: &Digest) -> PathBuf {
-        self.inner.root.join("blobs/sha256").join(digest.hex())
+        self.inner.root.join(digest.layout_path())
+    }
+
+    /// The files of all blobs, each with its digits.
+    pub(crate) fn blob_files(&self) -> Result<Vec<(String, PathBuf)>, StoreError> {
+        let mut files = Vec::new();
+        for algorithm in Algorithm::ALL {
+            let directory = self.path("blobs").join(algorithm.name());
+            files.extend(file_names(&directory)?.into_iter().map(|name| (name.clone(), directory.join(name))));
+        }
+        Ok(files)
     }
 
     pub(crate) fn path(&self, name: &str) -> PathBuf {

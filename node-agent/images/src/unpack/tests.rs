@@ -218,3 +218,33 @@ proptest! {
         prop_assert!(crate::lease::file_names(&base.path().join("b")).unwrap().is_empty());
     }
 }
+
+#[test]
+fn sparse_files_are_whole_in_every_format_that_tar_writes() {
+    use std::os::unix::fs::FileExt as _;
+    let source = root();
+    let holey = fs::File::create(source.path().join("holey")).unwrap();
+    holey.write_all_at(b"first", 100_000).unwrap();
+    holey.write_all_at(b"second", 300_000).unwrap();
+    holey.set_len(500_000).unwrap();
+    fs::write(source.path().join("next"), "after it").unwrap();
+    for version in ["0.0", "0.1", "1.0"] {
+        let arguments = ["--format=pax", "--sparse", "--hole-detection=raw", &format!("--sparse-version={version}"), "-c", "holey", "next"];
+        let packed = std::process::Command::new("tar").current_dir(source.path()).args(arguments).output().unwrap().stdout;
+        assert!((1..100_000).contains(&packed.len()), "tar has left the holes out");
+        let root = root();
+        assert_eq!(unpack(&mut &packed[..], u64::MAX, root.path(), &[]).unwrap(), 500_008, "{version}");
+        for name in ["holey", "next"] {
+            assert!(fs::read(root.path().join(name)).unwrap() == fs::read(source.path().join(name)).unwrap(), "{name} in {version}");
+        }
+    }
+}
+
+#[test]
+fn the_map_of_a_sparse_file_is_not_believed() {
+    for (size, map) in [("10", "8,4"), ("10", "4,2,0,2"), ("10", "0,9"), ("10", "0"), ("10", "a,b"), ("2000000", "0,4")] {
+        let pax = vec![("GNU.sparse.size", size.as_bytes()), ("GNU.sparse.map", map.as_bytes())];
+        let packed = archive(&[TarEntry { pax, ..file("holey", b"data") }]);
+        assert!(matches!(unpack(&mut &packed[..], 1 << 20, root().path(), &[]), Err(ExtractError::Archive(_))), "{map}");
+    }
+}
