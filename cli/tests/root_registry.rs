@@ -1,5 +1,5 @@
 //! The masters' registry with masters that share nothing: a push is held by two before it is acknowledged, what one lacks it fetches from another,
-//! and what was pushed or deleted while one was away counts. Needs root, because building images does.
+//! and what was pushed or deleted while one was away counts; and what the verbs for images do to it. Needs root, because building images does.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails here")]
 
 mod support;
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use support::{Master, eventually};
 use tempfile::TempDir;
 use trierarch_client::{Client, Request};
-use trierarch_controlplane::identity::{Bundle, pki};
+use trierarch_controlplane::identity::{Bundle, LeafRequest, pki};
 use trierarch_images::{Auth, Image, Mirror, Progress, PullError, Reference, RegistryOptions, Store};
 
 fn store(master: &Master) -> Store {
@@ -151,4 +151,94 @@ async fn a_master_that_was_away_brings_nothing_back() {
         assert_eq!(world.pull(master, &by_digest).await.unwrap().target, before.target, "what the tag led to is there by its digest");
         eventually("its own store to follow", async || store(master).get(&reference("shop:old")).unwrap().is_none().then_some(())).await;
     }
+}
+
+/// Exit code and all that was printed.
+fn verb(data_dir: &Path, words: &str) -> (i32, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_trierarch"));
+    let output = command.args(words.split(' ')).env("TRIERARCH_DATA_DIR", data_dir).current_dir(data_dir).output().unwrap();
+    (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_removed_on_a_masters_machine_stays_in_its_registry() {
+    let (world, master) = World::found().await;
+    let image = world.push(&master, "shop:1", "a").await.unwrap();
+    let (code, said) = verb(&master.dir, "image rm shop:1");
+    assert!(code == 0 && said.contains("registry keeps"), "{said}");
+    // a start makes the store's names what was agreed on
+    let (dir, ports) = master.kill();
+    let master = Master::start_at(&dir, ports, &[]);
+    assert_eq!(eventually("the image", async || world.pull(&master, "shop:1").await.ok()).await.target, image.target);
+    assert_eq!([verb(&dir, "images -q").1, verb(&dir, "images -qa").1], ["", "shop:1\n"]);
+    assert_eq!(verb(&dir, "image rm --cluster shop:1").0, 0);
+    assert!(matches!(world.pull(&master, "shop:1").await, Err(PullError::NotFound { .. })));
+}
+
+#[test]
+fn the_verbs_for_images_do_what_dockers_do() {
+    let dir = tempfile::tempdir().unwrap();
+    let (used, _) = (built(dir.path(), "used:1", "a"), built(dir.path(), "idle:1", "b"));
+    let data_dir = dir.path().join("local");
+    let run = |words: &str| verb(&data_dir, words);
+    let pin = trierarch_images::Pin { owner: "run".to_owned(), id: "c1".to_owned(), manifest: used.manifest.clone() };
+    Store::open(data_dir.join("images")).unwrap().pin(&pin).unwrap();
+
+    assert_eq!(run(&format!("tag {} used:2", used.id.short())), (0, String::new()));
+    assert_eq!(run("image inspect -f {{.Id}}{{.RepoTags}}{{.Os}} used:2"), (0, format!("{}[used:1 used:2]linux\n", used.id)));
+    assert_eq!(run("image inspect absent:1"), (1, "[]\nerror: image \"absent:1\" not found\n".to_owned()));
+    let history = run("history used:1").1;
+    assert!(history.lines().nth(1).is_some_and(|step| step.starts_with(used.id.short()) && step.contains("COPY file /")), "{history}");
+
+    std::fs::write(data_dir.join("kept.tar"), "mine").unwrap();
+    assert_eq!(run("image export -o kept.tar used:1 absent:1").0, 1);
+    assert_eq!(std::fs::read_to_string(data_dir.join("kept.tar")).unwrap(), "mine");
+
+    let (code, said) = run("rmi absent:1 used:2 used:1");
+    assert!(code == 1 && said.contains("Untagged: docker.io/library/used:2") && said.contains("container c1 is using"), "{said}");
+    for spares_all in ["image prune -a", "image prune -f", "image prune -af --filter label=absent"] {
+        assert_eq!((run(spares_all).0, run("images -q").1.as_str()), (0, "idle:1\nused:1\n"), "{spares_all}");
+    }
+    assert_eq!((run("image prune -af").0, run("images -q").1.as_str()), (0, "used:1\n"));
+    assert_eq!((run("rmi -f absent:1 used:1").0, run("images -q").1.as_str()), (0, ""));
+}
+
+/// The verbs of kubectl, with a kubeconfig as PowerShell saves it, whose server only the proxy of the environment can find.
+#[tokio::test(flavor = "multi_thread")]
+async fn kubectl_takes_the_way_and_the_role_that_it_is_told() {
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _};
+    let (world, master) = World::found().await;
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (proxy, port) = (listener.local_addr().unwrap(), master.api);
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let (mut stream, mut head) = (tokio::io::BufReader::new(stream), String::new());
+            while !head.ends_with("\r\n\r\n") && stream.read_line(&mut head).await.unwrap() > 0 {}
+            assert!(head.starts_with("CONNECT api.test:443 "), "{head}");
+            stream.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+            let mut server = tokio::net::TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            tokio::spawn(async move { tokio::io::copy_bidirectional(&mut stream, &mut server).await });
+        }
+    });
+    let admin = LeafRequest::client("admin", Some("system:masters"));
+    let admin = world.bundle.cluster.issue(&admin, jiff::Timestamp::now()).unwrap();
+    let config = "\u{feff}current-context: x\r\ncontexts: [{name: x, context: {cluster: c, user: u}}]\r\n\
+        clusters: [{name: c, cluster: {server: 'https://api.test', tls-server-name: kubernetes, certificate-authority: ca.pem}}]\r\n\
+        users: [{name: u, user: {client-certificate: me.pem, client-key: me.key, as: eve}}]\r\n";
+    let at = |name: &str| world.dir.path().join(name);
+    std::fs::write(at("config"), config.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<u8>>()).unwrap();
+    for (name, text) in [("ca.pem", &world.bundle.cluster.certificate_pem), ("me.pem", &admin.certificate_pem), ("me.key", &admin.key_pem)]
+    {
+        std::fs::write(at(name), text).unwrap();
+    }
+    let kubectl = |words: &str| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_trierarch"));
+        command.arg("kubectl").args(words.split(' ')).env_clear().env("KUBECONFIG", at("config")).env("HTTPS_PROXY", proxy.to_string());
+        let output = tokio::task::block_in_place(|| command.output().unwrap());
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    assert!(kubectl("get namespace default").contains("User \"eve\" cannot get"));
+    assert_eq!(kubectl("get namespace default -o name --as-group system:masters"), "namespace/default\n");
+    assert!(kubectl("config view --flatten").contains("certificate-authority-data: LS0tLS1CRUdJTi"));
+    assert!(kubectl("apply -k .").contains("has no kustomize"));
 }

@@ -1,14 +1,13 @@
 //! Which cluster a command talks to: kubeconfig files with what the flags say instead, or the configuration inside a pod.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
-use trierarch_client::kubeconfig::{self, KubeConfig};
-use trierarch_client::{Client, tls};
+use trierarch_client::Client;
+use trierarch_client::kubeconfig::{self, Impersonation, KubeConfig};
 
 use super::globals::Globals;
 use super::whole_file;
@@ -42,32 +41,31 @@ pub fn connect(globals: &Globals) -> anyhow::Result<Connection> {
     {
         bail!("stat {}: no such file or directory", path.display());
     }
-    let files = kubeconfig::load_by(&paths(globals), |path| crate::text_file::read(path))?;
+    let mut files = kubeconfig::load_by(&paths(globals), |path| crate::text_file::read(path))?;
     let empty = files.clusters.is_empty() && files.contexts.is_empty() && files.current_context.is_empty();
     if empty && globals.server.is_none() {
         if globals.context.is_some() {
             bail!("context {:?} does not exist", globals.context.as_deref().unwrap_or_default());
         }
         if std::env::var_os("KUBERNETES_SERVICE_HOST").is_some() && Path::new(SERVICE_ACCOUNT).join("token").exists() {
-            return in_cluster(globals);
+            files = in_cluster();
         }
     }
     let mut chosen = choose(files, globals)?;
-    if let Some(user) = chosen.users.first_mut()
-        && user.user.token.is_none()
-        && let Some(token) = plugin_token(globals, &user.name)?
-    {
-        user.user.token = Some(token);
+    for entry in &mut chosen.clusters {
+        entry.cluster.proxy_url = entry.cluster.proxy_url.take().or_else(|| trierarch_images::proxy_for(&entry.cluster.server));
     }
-    let resolved = chosen.resolve(Some("chosen"), &user_agent())?;
-    let namespace = globals.namespace.clone().unwrap_or(resolved.namespace);
-    finish(resolved.config, namespace, globals)
-}
-
-fn finish(mut config: trierarch_client::Config, namespace: String, globals: &Globals) -> anyhow::Result<Connection> {
+    // a command does not wait for its token to come, as a part of a cluster may
+    if let Some(kubeconfig::User { token: None, token_file: Some(path), .. }) = chosen.users.first().map(|entry| &entry.user) {
+        std::fs::File::open(path).with_context(|| format!("open {path}"))?;
+    }
+    let mut resolved = chosen.resolve(None, &user_agent())?;
     let limit = globals.request_limit()?;
-    config.timeout = if limit.is_zero() { LONGEST_REQUEST } else { limit };
-    Ok(Connection { client: Client::new(config)?, namespace })
+    resolved.config.timeout = if limit.is_zero() { LONGEST_REQUEST } else { limit };
+    Ok(Connection {
+        client: Client::by(resolved.config, resolved.route)?,
+        namespace: globals.namespace.clone().unwrap_or(resolved.namespace),
+    })
 }
 
 fn user_agent() -> String {
@@ -99,7 +97,11 @@ fn choose(files: KubeConfig, globals: &Globals) -> anyhow::Result<KubeConfig> {
         None => kubeconfig::User::default(),
     };
     if let Some(server) = &globals.server {
-        cluster.server = if server.contains("://") { server.clone() } else { format!("http://{server}") };
+        cluster.server.clone_from(server);
+    }
+    // the file's name is that of the file's server
+    if globals.server.is_some() || globals.tls_server_name.is_some() {
+        cluster.tls_server_name = globals.tls_server_name.clone().filter(|name| !name.is_empty());
     }
     if cluster.server.is_empty() {
         cluster.server = "http://localhost:8080".to_owned();
@@ -107,81 +109,64 @@ fn choose(files: KubeConfig, globals: &Globals) -> anyhow::Result<KubeConfig> {
     if let Some(authority) = &globals.certificate_authority {
         cluster.certificate_authority_data = None;
         cluster.certificate_authority = Some(authority.clone());
+        cluster.insecure_skip_tls_verify = false;
     }
-    // an address without TLS has nobody to trust
-    if globals.insecure_skip_tls_verify || cluster.server.starts_with("http://") {
-        cluster.insecure_skip_tls_verify = true;
+    cluster.insecure_skip_tls_verify |= globals.insecure_skip_tls_verify;
+    if globals.token.is_some() || globals.username.is_some() {
+        let (token, username, password) = (globals.token.clone(), globals.username.clone(), globals.password.clone());
+        user = kubeconfig::User { token, username, password, impersonation: user.impersonation, ..kubeconfig::User::default() };
     }
-    if let Some(token) = &globals.token {
-        user = kubeconfig::User { token: Some(token.clone()), ..kubeconfig::User::default() };
-    }
+    user.impersonation = impersonation(user.impersonation, globals)?;
     if let (Some(certificate), Some(key)) = (&globals.client_certificate, &globals.client_key) {
         user.client_certificate_data = None;
         user.client_key_data = None;
         user.client_certificate = Some(certificate.clone());
         user.client_key = Some(key.clone());
     }
-    Ok(KubeConfig {
-        api_version: "v1".to_owned(),
-        kind: "Config".to_owned(),
-        clusters: vec![kubeconfig::NamedCluster { name: cluster_name.clone(), cluster }],
-        contexts: vec![kubeconfig::NamedContext {
-            name: "chosen".to_owned(),
-            context: kubeconfig::Context { cluster: cluster_name, user: user_name.clone(), namespace: context.namespace },
-        }],
-        current_context: "chosen".to_owned(),
-        users: vec![kubeconfig::NamedUser { name: user_name, user }],
+    cluster.server = cluster.address(&user);
+    let context = kubeconfig::Context { cluster: cluster_name, user: user_name, namespace: context.namespace };
+    Ok(only(context, cluster, user))
+}
+
+/// Each flag replaces its own part of what the file says.
+fn impersonation(file: Impersonation, globals: &Globals) -> anyhow::Result<Impersonation> {
+    let mut extra: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for pair in &globals.as_user_extra {
+        let (key, value) = pair.split_once('=').with_context(|| format!("--as-user-extra {pair:?}: write KEY=VALUE"))?;
+        extra.entry(key.to_owned()).or_default().push(value.to_owned());
+    }
+    let given = |flag: &Option<String>| flag.clone().filter(|text| !text.is_empty());
+    Ok(Impersonation {
+        user: given(&globals.as_user).or(file.user),
+        uid: given(&globals.as_uid).or(file.uid),
+        groups: if globals.as_group.is_empty() { file.groups } else { globals.as_group.clone() },
+        extra: if extra.is_empty() { file.extra } else { extra },
     })
 }
 
-fn in_cluster(globals: &Globals) -> anyhow::Result<Connection> {
-    let folder = Path::new(SERVICE_ACCOUNT);
-    let host = std::env::var("KUBERNETES_SERVICE_HOST").unwrap_or_default();
-    let port = std::env::var("KUBERNETES_SERVICE_PORT").unwrap_or_else(|_unset| "443".to_owned());
-    let host = if host.contains(':') { format!("[{host}]") } else { host };
-    let authority = std::fs::read_to_string(folder.join("ca.crt")).context("cannot read the service account's authority")?;
-    let token_path = folder.join("token");
-    let namespace =
-        std::fs::read_to_string(folder.join("namespace")).map_or_else(|_none| "default".to_owned(), |text| text.trim().to_owned());
-    let config = trierarch_client::Config {
-        servers: vec![format!("https://{host}:{port}")],
-        tls: Arc::new(tls::config(&authority, None)?),
-        token: Some(match globals.token.clone() {
-            Some(token) => Arc::new(move || Some(token.clone())),
-            None => Arc::new(move || std::fs::read_to_string(&token_path).ok().map(|text| text.trim().to_owned())),
-        }),
-        user_agent: user_agent(),
-        timeout: LONGEST_REQUEST,
-    };
-    finish(config, globals.namespace.clone().unwrap_or(namespace), globals)
+/// A configuration of one context, which is current.
+fn only(context: kubeconfig::Context, cluster: kubeconfig::Cluster, user: kubeconfig::User) -> KubeConfig {
+    KubeConfig {
+        api_version: "v1".to_owned(),
+        kind: "Config".to_owned(),
+        clusters: vec![kubeconfig::NamedCluster { name: context.cluster.clone(), cluster }],
+        users: vec![kubeconfig::NamedUser { name: context.user.clone(), user }],
+        contexts: vec![kubeconfig::NamedContext { name: "chosen".to_owned(), context }],
+        current_context: "chosen".to_owned(),
+    }
 }
 
-/// The token that a credential plugin prints (`Spec:` client.authentication.k8s.io ExecCredential), if the user names one.
-fn plugin_token(globals: &Globals, user: &str) -> anyhow::Result<Option<String>> {
-    let file = raw(&paths(globals))?;
-    let entry = file["users"].as_array().into_iter().flatten().find(|entry| entry["name"] == user);
-    let Some(plugin) = entry.map(|entry| &entry["user"]["exec"]).filter(|plugin| plugin.is_object()) else {
-        return Ok(None);
-    };
-    let program = plugin["command"].as_str().context("exec: the user names no command")?;
-    let info = json!({"apiVersion": plugin["apiVersion"], "kind": "ExecCredential", "spec": {"interactive": false}});
-    let mut command = Command::new(program);
-    command.args(plugin["args"].as_array().into_iter().flatten().filter_map(Value::as_str));
-    for variable in plugin["env"].as_array().into_iter().flatten() {
-        command.env(variable["name"].as_str().unwrap_or_default(), variable["value"].as_str().unwrap_or_default());
-    }
-    let output = command
-        .env("KUBERNETES_EXEC_INFO", info.to_string())
-        .stdin(Stdio::null())
-        .stderr(Stdio::inherit())
-        .output()
-        .with_context(|| format!("exec: executable {program} not found"))?;
-    if !output.status.success() {
-        bail!("getting credentials: exec: executable {program} failed with {}", output.status);
-    }
-    let credential: Value = serde_json::from_slice(&output.stdout).context("getting credentials: the plugin printed no JSON")?;
-    let token = credential["status"]["token"].as_str().context("getting credentials: the plugin gave no token")?;
-    Ok(Some(token.to_owned()))
+/// What a pod is given, as if it stood in a file.
+fn in_cluster() -> KubeConfig {
+    let host = std::env::var("KUBERNETES_SERVICE_HOST").unwrap_or_default();
+    let port = std::env::var("KUBERNETES_SERVICE_PORT").unwrap_or_else(|_unset| "443".to_owned());
+    let server = if host.contains(':') { format!("https://[{host}]:{port}") } else { format!("https://{host}:{port}") };
+    let namespace = std::fs::read_to_string(format!("{SERVICE_ACCOUNT}/namespace")).ok().map(|text| text.trim().to_owned());
+    only(
+        kubeconfig::Context { namespace, ..kubeconfig::Context::default() },
+        kubeconfig::Cluster { server, certificate_authority: Some(format!("{SERVICE_ACCOUNT}/ca.crt")), ..kubeconfig::Cluster::default() },
+        kubeconfig::User { token_file: Some(format!("{SERVICE_ACCOUNT}/token")), ..kubeconfig::User::default() },
+    )
 }
 
 /// The merged files as they are written, with everything that a client does not need.
@@ -217,7 +202,7 @@ pub fn read(path: &Path) -> anyhow::Result<Value> {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(json!({})),
         read => read.with_context(told)?,
     };
-    let config: Value = serde_yaml::from_str(&text).with_context(told)?;
+    let config = kubeconfig::document(&text).map_err(anyhow::Error::msg).with_context(told)?;
     let other = config["kind"].as_str().is_some_and(|kind| kind != "Config");
     match config {
         Value::Null => Ok(json!({})),
@@ -270,6 +255,22 @@ mod tests {
         assert_eq!((chosen.clusters[0].cluster.server.as_str(), chosen.users[0].user.token.as_deref()), ("https://y:1", Some("mine")));
         let bare = Globals { server: Some("127.0.0.1:1".to_owned()), ..Globals::default() };
         assert_eq!(choose(files(), &bare).expect("an address is enough").clusters[0].cluster.server, "http://127.0.0.1:1");
+    }
+
+    #[test]
+    fn flags_replace_only_their_part_of_whom_to_act_as() {
+        let mut files = files();
+        files.users[0].user.impersonation = serde_yaml::from_str("{as: eve, as-groups: [old]}").expect("it is one");
+        files.clusters[0].cluster.tls_server_name = Some("inside".to_owned());
+        let flags = Globals { as_group: vec!["new".to_owned()], token: Some("mine".to_owned()), ..Globals::default() };
+        let chosen = choose(files.clone(), &flags).expect("the context is complete");
+        let Impersonation { user, groups, .. } = &chosen.users[0].user.impersonation;
+        assert_eq!(
+            (user.as_deref(), &groups[..], chosen.clusters[0].cluster.tls_server_name.is_some()),
+            (Some("eve"), &flags.as_group[..], true)
+        );
+        let elsewhere = Globals { server: Some("https://z".to_owned()), ..Globals::default() };
+        assert_eq!(choose(files, &elsewhere).expect("an address is enough").clusters[0].cluster.tls_server_name, None);
     }
 
     #[test]

@@ -111,7 +111,9 @@ fn standard(error: &anyhow::Error) -> Option<String> {
         });
     }
     match error.downcast_ref::<ClientError>()? {
-        ClientError::Transport { server, reason, .. } if reason.to_lowercase().contains("connection refused") => {
+        ClientError::Transport { server, reason, .. }
+            if reason.to_lowercase().contains("connection refused") && !reason.contains("proxyconnect") =>
+        {
             let host = server.split_once("://").map_or(server.as_str(), |(_, host)| host).trim_end_matches('/');
             Some(format!("The connection to the server {host} was refused - did you specify the right host or port?"))
         }

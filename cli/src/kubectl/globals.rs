@@ -36,6 +36,18 @@ pub struct Globals {
     /// A uid to act as
     #[arg(long, global = true, value_name = "UID", hide_short_help = true)]
     pub as_uid: Option<String>,
+    /// An extra of the user to act as, as KEY=VALUE (may be repeated)
+    #[arg(long, global = true, value_name = "KEY=VALUE", hide_short_help = true)]
+    pub as_user_extra: Vec<String>,
+    /// A name for basic authentication
+    #[arg(long, global = true, value_name = "NAME", hide_short_help = true)]
+    pub username: Option<String>,
+    /// Its password
+    #[arg(long, global = true, hide_short_help = true)]
+    pub password: Option<String>,
+    /// The name in the server's certificate, where that is not its host
+    #[arg(long, global = true, value_name = "NAME", hide_short_help = true)]
+    pub tls_server_name: Option<String>,
     /// A PEM file of authorities to trust
     #[arg(long, global = true, value_name = "FILE", hide_short_help = true)]
     pub certificate_authority: Option<String>,
@@ -60,6 +72,9 @@ pub struct Globals {
     /// Accepted, and unused: discovery is asked for afresh
     #[arg(long, global = true, value_name = "DIR", hide = true)]
     pub cache_dir: Option<String>,
+    /// Accepted: compression is never asked for
+    #[arg(long, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false", hide = true)]
+    pub disable_compression: bool,
     /// Accepted, and unused
     #[arg(long, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false", hide = true)]
     pub match_server_version: bool,

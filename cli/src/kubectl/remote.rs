@@ -144,7 +144,6 @@ pub fn report(code: u8) -> anyhow::Result<()> {
 /// # Errors
 /// What kept the process from running.
 pub async fn ended(session: &Session, ask: &Ask, mut input: impl AsyncRead + Unpin, output: &mut impl Sink) -> anyhow::Result<End> {
-    session.refuse_impersonation(ask.verb)?;
     let earlier = output.earlier();
     let offered: Vec<&str> = earlier.iter().map(|_| FROM_START).chain(PROTOCOLS.iter().copied()).collect();
     let (socket, protocol) = session.client.websocket(&ask.path(), &offered).await?;

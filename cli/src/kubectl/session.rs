@@ -59,33 +59,12 @@ impl Session {
         Ok(Arc::clone(found))
     }
 
-    /// Refuses a verb whose connections carry no headers of ours, when the user wants to be another user.
-    ///
-    /// # Errors
-    /// With what to use instead.
-    pub fn refuse_impersonation(&self, verb: &str) -> anyhow::Result<()> {
-        if self.globals.as_user.is_some() {
-            anyhow::bail!("this kubectl cannot act as another user in {verb}: use the real kubectl");
-        }
-        Ok(())
-    }
-
-    fn prepare(&self, mut request: Request) -> Request {
-        if let Some(user) = &self.globals.as_user {
-            request.headers.push(("Impersonate-User".to_owned(), user.clone()));
-        }
-        for group in &self.globals.as_group {
-            request.headers.push(("Impersonate-Group".to_owned(), group.clone()));
-        }
-        if let Some(uid) = &self.globals.as_uid {
-            request.headers.push(("Impersonate-Uid".to_owned(), uid.clone()));
-        }
+    fn tell(&self, request: &Request) {
         if self.globals.verbosity >= 8
             && let Some(body) = &request.body
         {
             note(format!("Request Body: {}", shortened(body)));
         }
-        request
     }
 
     /// Sends a request; a refusal is an error.
@@ -93,7 +72,7 @@ impl Session {
     /// # Errors
     /// As [`Client::request`].
     pub async fn send(&self, request: Request) -> anyhow::Result<Response> {
-        let request = self.prepare(request);
+        self.tell(&request);
         let (method, path) = (request.method.clone(), request.path.clone());
         let start = clock::instant();
         let outcome = self.client.request(request).await;
@@ -153,7 +132,8 @@ impl Session {
         &self,
         request: Request,
     ) -> anyhow::Result<impl Stream<Item = Result<bytes::Bytes, std::io::Error>> + Send + Unpin + use<>> {
-        Ok(self.client.stream(self.prepare(request)).await?)
+        self.tell(&request);
+        Ok(self.client.stream(request).await?)
     }
 
     /// How long one request may take, if there is a limit.

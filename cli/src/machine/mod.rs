@@ -219,10 +219,10 @@ impl Part {
 /// # Errors
 /// It cannot be read.
 pub fn kubeconfig(directory: &Path) -> anyhow::Result<KubeConfig> {
-    use trierarch_client::kubeconfig::{default_paths, load};
+    use trierarch_client::kubeconfig::{default_paths, load_by};
     match Part::find(directory, Role::Server) {
         Ok(Some(master)) if !kubeconfig_is_named() => Ok(serde_json::from_value(master.admin_config(None)?)?),
-        _ => Ok(load(&default_paths())?),
+        _ => Ok(load_by(&default_paths(), |path| crate::text_file::read(path))?),
     }
 }
 

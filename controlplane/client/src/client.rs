@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use trierarch_api::{ApiError, Reason};
 
+use crate::route::{Connections, Route};
 use crate::servers::Servers;
 
 /// Where a bearer token comes from; asked before each request, so that it may rotate.
@@ -146,7 +147,10 @@ pub struct Response {
 
 struct Inner {
     config: Config,
+    route: Route,
     http: reqwest::Client,
+    /// Instead of those of `http`, where the route is not direct.
+    routed: Connections,
     servers: Arc<Mutex<Servers>>,
 }
 
@@ -160,8 +164,16 @@ impl Client {
     /// # Errors
     /// [`Error::Config`] without servers or with unusable TLS.
     pub fn new(config: Config) -> Result<Self, Error> {
+        Self::by(config, Route::default())
+    }
+
+    /// A client that takes this route to them.
+    ///
+    /// # Errors
+    /// As [`Client::new`].
+    pub fn by(config: Config, route: Route) -> Result<Self, Error> {
         let servers = Servers::new(&config.servers).ok_or_else(|| Error::Config("no server address".to_owned()))?;
-        Self::of(config, Arc::new(Mutex::new(servers)))
+        Self::of(config, route, Arc::new(Mutex::new(servers)))
     }
 
     /// A client for another runtime, as connections belong to the one that opened them. Both share what they know of the servers.
@@ -169,10 +181,10 @@ impl Client {
     /// # Errors
     /// As [`Client::new`].
     pub fn with_own_connections(&self, timeout: Duration) -> Result<Self, Error> {
-        Self::of(Config { timeout, ..self.0.config.clone() }, Arc::clone(&self.0.servers))
+        Self::of(Config { timeout, ..self.0.config.clone() }, self.0.route.clone(), Arc::clone(&self.0.servers))
     }
 
-    fn of(config: Config, servers: Arc<Mutex<Servers>>) -> Result<Self, Error> {
+    fn of(config: Config, route: Route, servers: Arc<Mutex<Servers>>) -> Result<Self, Error> {
         let mut tls = (*config.tls).clone();
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         let http = reqwest::Client::builder()
@@ -187,12 +199,17 @@ impl Client {
             .http2_adaptive_window(true)
             .build()
             .map_err(|e| Error::Config(chain(&e)))?;
-        Ok(Self(Arc::new(Inner { config, http, servers })))
+        Ok(Self(Arc::new(Inner { config, route, http, routed: Connections::default(), servers })))
     }
 
     /// How it was configured.
     pub fn config(&self) -> &Config {
         &self.0.config
+    }
+
+    /// How it gets to its servers.
+    pub fn route(&self) -> &Route {
+        &self.0.route
     }
 
     /// Of the configured servers, the one that is asked first at the moment.
@@ -250,7 +267,7 @@ impl Client {
         if let Some(content_type) = &request.content_type {
             builder = builder.header("Content-Type", content_type);
         }
-        for (name, value) in &request.headers {
+        for (name, value) in self.0.route.headers.iter().chain(&request.headers) {
             builder = builder.header(name, value);
         }
         if let Some(token) = self.0.config.token.as_ref().and_then(|source| source()) {
@@ -261,6 +278,10 @@ impl Client {
         }
         if let Some(timeout) = timeout {
             builder = builder.timeout(timeout);
+        }
+        if !self.0.route.is_direct() {
+            let request = builder.header("User-Agent", &self.0.config.user_agent).build().map_err(|e| Error::Config(chain(&e)))?;
+            return Box::pin(self.0.routed.send(&self.0.route, &self.0.config.tls, server, request)).await;
         }
         builder.send().await.map_err(|e| Error::Transport { server: server.to_owned(), unsent: e.is_connect(), reason: chain(&e) })
     }
@@ -392,7 +413,7 @@ fn expired(error: &(dyn std::error::Error + 'static)) -> Option<String> {
 }
 
 /// An error with everything below it: reqwest keeps the reason in its sources.
-fn chain(error: &dyn std::error::Error) -> String {
+pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(inner) = source {

@@ -92,8 +92,33 @@ pub fn certificates(pem: &str) -> Result<Vec<CertificateDer<'static>>, TlsError>
 /// # Errors
 /// [`TlsError`] when the authority is unreadable.
 pub fn config(authority: &str, identity: Option<Arc<ClientIdentity>>) -> Result<ClientConfig, TlsError> {
+    trusting(roots(authority)?, identity)
+}
+
+/// [`config`] that trusts the authorities of this machine, and `also` (PEM).
+///
+/// # Errors
+/// [`TlsError`] when there is no authority at all.
+pub fn public(also: Option<&str>, identity: Option<Arc<ClientIdentity>>) -> Result<ClientConfig, TlsError> {
+    let mut roots = also.map_or_else(|| Ok(RootCertStore::empty()), roots)?;
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        return Err(TlsError::Read { what: "this machine's authorities", reason: "there are none (install ca-certificates)".to_owned() });
+    }
+    trusting(roots, identity)
+}
+
+fn roots(authority: &str) -> Result<RootCertStore, TlsError> {
+    let mut roots = RootCertStore::empty();
+    for certificate in certificates(authority)? {
+        roots.add(certificate)?;
+    }
+    Ok(roots)
+}
+
+fn trusting(roots: RootCertStore, identity: Option<Arc<ClientIdentity>>) -> Result<ClientConfig, TlsError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let verifier = NoNode::below(authority, &provider)?;
+    let verifier = NoNode::below(roots, &provider)?;
     let builder = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .dangerous()
@@ -110,7 +135,7 @@ pub fn config(authority: &str, identity: Option<Arc<ClientIdentity>>) -> Result<
 /// [`TlsError`] when the authority is unreadable.
 pub fn with_identity_of(base: &ClientConfig, authority: &str) -> Result<ClientConfig, TlsError> {
     let mut config = base.clone();
-    config.dangerous().set_certificate_verifier(NoNode::below(authority, base.crypto_provider())?);
+    config.dangerous().set_certificate_verifier(NoNode::below(roots(authority)?, base.crypto_provider())?);
     Ok(config)
 }
 
@@ -119,11 +144,7 @@ pub fn with_identity_of(base: &ClientConfig, authority: &str) -> Result<ClientCo
 struct NoNode(Arc<WebPkiServerVerifier>);
 
 impl NoNode {
-    fn below(authority: &str, provider: &Arc<CryptoProvider>) -> Result<Arc<Self>, TlsError> {
-        let mut roots = RootCertStore::empty();
-        for certificate in certificates(authority)? {
-            roots.add(certificate)?;
-        }
+    fn below(roots: RootCertStore, provider: &Arc<CryptoProvider>) -> Result<Arc<Self>, TlsError> {
         match WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(provider)).build() {
             Ok(verifier) => Ok(Arc::new(Self(verifier))),
             Err(error) => Err(TlsError::Read { what: "certificates", reason: error.to_string() }),

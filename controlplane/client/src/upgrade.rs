@@ -1,21 +1,16 @@
-//! Upgraded connections (exec, attach, port-forward): a WebSocket over a TLS connection of its own.
+//! Upgraded connections (exec, attach, port-forward): a WebSocket over a connection of its own.
 
-use std::sync::Arc;
-
-use rustls_pki_types::ServerName;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest;
-use tokio_tungstenite::tungstenite::http::HeaderValue;
+use tokio_tungstenite::tungstenite::http::{HeaderName, HeaderValue};
 use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 use trierarch_api::ApiError;
 
-use crate::client::{Client, Error};
+use crate::client::{Client, Error, chain};
+use crate::route::{Address, Stream};
 
 /// A WebSocket to a master.
-pub type Socket = WebSocketStream<TlsStream<TcpStream>>;
+pub type Socket = WebSocketStream<Stream>;
 
 /// One frame of it.
 pub type Frame = Message;
@@ -41,23 +36,20 @@ impl Client {
 
     async fn websocket_at(&self, server: &str, path: &str, protocols: &[&str]) -> Result<(Socket, String), Error> {
         let lost = |unsent: bool, reason: String| Error::Transport { server: server.to_owned(), reason, unsent };
-        let url: http::Uri = server.parse().map_err(|e: http::uri::InvalidUri| Error::Config(e.to_string()))?;
-        let host = url.host().ok_or_else(|| Error::Config(format!("no host in {server}")))?.trim_matches(['[', ']']).to_owned();
-        let port = url.port_u16().unwrap_or(443);
-        let stream = TcpStream::connect((host.as_str(), port)).await.map_err(|e| lost(true, e.to_string()))?;
-        // exec is made of small frames that must not wait for each other
-        stream.set_nodelay(true).map_err(|e| lost(true, e.to_string()))?;
-        let mut tls = (*self.config().tls).clone();
-        tls.alpn_protocols = vec![b"http/1.1".to_vec()];
-        let name = ServerName::try_from(host.clone()).map_err(|e| Error::Config(e.to_string()))?;
-        let stream = TlsConnector::from(Arc::new(tls)).connect(name, stream).await.map_err(|e| lost(true, e.to_string()))?;
-        let mut request = format!("wss://{}{path}", url.authority().map_or("", |a| a.as_str()))
-            .into_client_request()
-            .map_err(|e| Error::Config(e.to_string()))?;
+        let address = Address::parse(server).map_err(Error::Config)?;
+        let opening = Box::pin(self.route().open(&address, &self.config().tls, &[b"http/1.1"]));
+        let (stream, _) = opening.await.map_err(|e| lost(true, chain(&e)))?;
+        // a server may be below a path of its host
+        let below = server.split_once("://").map_or(server, |(_scheme, rest)| rest).trim_end_matches('/');
+        let scheme = if address.secure { "wss" } else { "ws" };
+        let mut request = format!("{scheme}://{below}{path}").into_client_request().map_err(|e| Error::Config(e.to_string()))?;
         let headers = request.headers_mut();
         let value = |text: &str| HeaderValue::from_str(text).map_err(|e| Error::Config(e.to_string()));
         headers.insert("Sec-WebSocket-Protocol", value(&protocols.join(", "))?);
         headers.insert("User-Agent", value(&self.config().user_agent)?);
+        for (name, text) in &self.route().headers {
+            headers.append(HeaderName::try_from(name).map_err(|e| Error::Config(e.to_string()))?, value(text)?);
+        }
         if let Some(token) = self.config().token.as_ref().and_then(|source| source()) {
             headers.insert("Authorization", value(&format!("Bearer {token}"))?);
         }

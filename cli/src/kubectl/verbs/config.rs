@@ -71,10 +71,13 @@ enum Action {
         #[arg(long)]
         current: bool,
     },
-    /// Make or change a cluster: --server, --certificate-authority, --insecure-skip-tls-verify
+    /// Make or change a cluster: --server, --certificate-authority, --insecure-skip-tls-verify, --tls-server-name
     SetCluster {
         /// Its name
         name: String,
+        /// The proxy for its requests: http, https or socks5
+        #[arg(long, value_name = "URL")]
+        proxy_url: Option<String>,
         /// Put the authority's file into the configuration
         #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
         embed_certs: bool,
@@ -136,7 +139,7 @@ pub fn run(globals: &Globals, args: Args) -> anyhow::Result<()> {
     let all = config::raw(&paths)?;
     let current = globals.context.clone().unwrap_or_else(|| all["current-context"].as_str().unwrap_or_default().to_owned());
     match args.action {
-        Action::View { raw, minify, flatten, output } => view(all, &current, raw, minify, flatten, &output),
+        Action::View { raw, minify, flatten, output } => view(all, &current, raw || flatten, minify, flatten.then_some(&paths), &output),
         Action::GetContexts { names, output, no_headers } => get_contexts(&all, &current, &names, output.as_deref(), no_headers),
         Action::GetClusters => names(&all, "clusters"),
         Action::GetUsers => names(&all, "users"),
@@ -162,22 +165,12 @@ pub fn run(globals: &Globals, args: Args) -> anyhow::Result<()> {
                 _ => bail!("you must specify a non-empty context name or --current"),
             };
             let existed = entry(&all, "contexts", &name).is_some();
-            let mut fields = Map::new();
-            for (field, value) in
-                [("cluster", &globals.cluster), ("user", &globals.user.last().cloned()), ("namespace", &globals.namespace)]
-            {
-                if let Some(value) = value {
-                    fields.insert(field.to_owned(), json!(value));
-                }
-            }
+            let fields = given([("cluster", &globals.cluster), ("user", &globals.user.last().cloned()), ("namespace", &globals.namespace)]);
             put(&paths, "contexts", "context", &name, fields)?;
             line(format!("Context {name:?} {}.", if existed { "modified" } else { "created" }))
         }
-        Action::SetCluster { name, embed_certs } => {
-            let mut fields = Map::new();
-            if let Some(server) = &globals.server {
-                fields.insert("server".to_owned(), json!(server));
-            }
+        Action::SetCluster { name, proxy_url, embed_certs } => {
+            let mut fields = given([("server", &globals.server), ("tls-server-name", &globals.tls_server_name), ("proxy-url", &proxy_url)]);
             file_field(&mut fields, "certificate-authority", globals.certificate_authority.as_ref(), embed_certs)?;
             if globals.insecure_skip_tls_verify {
                 fields.insert("insecure-skip-tls-verify".to_owned(), json!(true));
@@ -186,10 +179,7 @@ pub fn run(globals: &Globals, args: Args) -> anyhow::Result<()> {
             line(format!("Cluster {name:?} set."))
         }
         Action::SetCredentials { name, embed_certs } => {
-            let mut fields = Map::new();
-            if let Some(token) = &globals.token {
-                fields.insert("token".to_owned(), json!(token));
-            }
+            let mut fields = given([("token", &globals.token), ("username", &globals.username), ("password", &globals.password)]);
             file_field(&mut fields, "client-certificate", globals.client_certificate.as_ref(), embed_certs)?;
             file_field(&mut fields, "client-key", globals.client_key.as_ref(), embed_certs)?;
             put(&paths, "users", "user", &name, fields)?;
@@ -248,6 +238,11 @@ pub fn run(globals: &Globals, args: Args) -> anyhow::Result<()> {
     }
 }
 
+/// The fields whose flags were given.
+fn given(flags: [(&str, &Option<String>); 3]) -> Map<String, Value> {
+    flags.into_iter().filter_map(|(field, value)| Some((field.to_owned(), json!(value.as_ref()?)))).collect()
+}
+
 fn names(all: &Value, part: &str) -> anyhow::Result<()> {
     let mut names: Vec<&str> = all[part].as_array().into_iter().flatten().filter_map(|entry| entry["name"].as_str()).collect();
     names.sort_unstable();
@@ -281,7 +276,8 @@ fn get_contexts(all: &Value, current: &str, wanted: &[String], output: Option<&s
     emit(&tabs::align(&text, 6, 3))
 }
 
-fn view(mut all: Value, current: &str, raw: bool, minify: bool, flatten: bool, output: &OutputArgs) -> anyhow::Result<()> {
+/// `flatten`: the files that `all` is made of, if what they name is to be put in.
+fn view(mut all: Value, current: &str, raw: bool, minify: bool, flatten: Option<&[PathBuf]>, output: &OutputArgs) -> anyhow::Result<()> {
     if minify {
         let Some(context) = entry(&all, "contexts", current).cloned() else { bail!("cannot locate context {current}") };
         for (part, name) in [("clusters", &context["context"]["cluster"]), ("users", &context["context"]["user"])] {
@@ -292,14 +288,16 @@ fn view(mut all: Value, current: &str, raw: bool, minify: bool, flatten: bool, o
         all["contexts"] = json!([context]);
         all["current-context"] = json!(current);
     }
-    if flatten {
+    if let Some(paths) = flatten {
         for (part, inner, fields) in
             [("clusters", "cluster", &["certificate-authority"][..]), ("users", "user", &["client-certificate", "client-key"])]
         {
             for entry in all[part].as_array_mut().into_iter().flatten() {
                 for field in fields {
                     if let Some(path) = entry[inner][field].as_str().map(str::to_owned) {
-                        entry[inner][format!("{field}-data")] = json!(encoded(&path)?);
+                        // a name is relative to the file that has it
+                        let file = PathBuf::from(where_is(paths, part, entry["name"].as_str().unwrap_or_default()));
+                        entry[inner][format!("{field}-data")] = json!(encoded(&file.with_file_name("").join(path).to_string_lossy())?);
                         if let Some(map) = entry[inner].as_object_mut() {
                             map.remove(*field);
                         }

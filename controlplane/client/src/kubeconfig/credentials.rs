@@ -1,0 +1,79 @@
+//! Who a kubeconfig's user is to a server, by client-go's order: what is written down, else what a provider or a plug-in gives.
+
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
+use serde_json::Value;
+
+use super::resolve::material;
+use super::{AuthProvider, User};
+use crate::client::{Error, TokenSource};
+use crate::tls::ClientIdentity;
+
+/// What a client presents.
+#[derive(Default)]
+pub(super) struct Credentials {
+    pub(super) identity: Option<Arc<ClientIdentity>>,
+    pub(super) token: Option<TokenSource>,
+    /// `Authorization`, where there is no token.
+    pub(super) basic: Option<String>,
+}
+
+impl User {
+    /// `cluster`: what a plug-in may be told.
+    pub(super) fn credentials(&self, cluster: Value) -> Result<Credentials, Error> {
+        let password = self.password.as_deref().unwrap_or_default();
+        let basic = self.username.as_ref().map(|name| format!("Basic {}", STANDARD.encode(format!("{name}:{password}"))));
+        let written = Credentials { identity: self.identity()?, token: self.token_source(), basic };
+        match (&written, &self.auth_provider, &self.exec) {
+            (Credentials { token: Some(_), basic: Some(_), .. }, ..) => {
+                Err(Error::Config("username/password or bearer token may be set, but not both".to_owned()))
+            }
+            (Credentials { token: None, basic: None, identity: None }, _, Some(plugin)) => {
+                plugin.credentials(cluster).map_err(|error| Error::Config(format!("getting credentials: {error}")))
+            }
+            (Credentials { token: None, basic: None, .. }, Some(provider), _) => {
+                let token = provider.token(jiff::Timestamp::now().as_second()).map_err(Error::Config)?;
+                Ok(Credentials { token: Some(Arc::new(move || Some(token.clone()))), ..written })
+            }
+            _ => Ok(written),
+        }
+    }
+
+    fn identity(&self) -> Result<Option<Arc<ClientIdentity>>, Error> {
+        let certificate = material("client-certificate", self.client_certificate_data.as_deref(), self.client_certificate.as_deref())?;
+        let key = material("client-key", self.client_key_data.as_deref(), self.client_key.as_deref())?;
+        match (certificate, key) {
+            (Some(certificate), Some(key)) => {
+                ClientIdentity::from_pem(&certificate, &key).map(Some).map_err(|e| Error::Config(e.to_string()))
+            }
+            (None, None) => Ok(None),
+            _ => Err(Error::Config("client-certificate and client-key must be given together".to_owned())),
+        }
+    }
+
+    /// The file's token whenever that can be read, else the one that is written down.
+    fn token_source(&self) -> Option<TokenSource> {
+        let (file, written) = (self.token_file.clone(), self.token.clone().filter(|token| !token.is_empty()));
+        file.as_ref().or(written.as_ref())?;
+        let read = move || Some(std::fs::read_to_string(file.as_ref()?).ok()?.trim().to_owned());
+        Some(Arc::new(move || read().or_else(|| written.clone())))
+    }
+}
+
+impl AuthProvider {
+    /// The token of `oidc`, the only provider that Kubernetes has kept. It is not renewed: that spends the refresh token in the user's file.
+    fn token(&self, now_seconds: i64) -> Result<String, String> {
+        if self.name != "oidc" {
+            return Err(format!("auth-provider {:?} is not supported: use its exec plug-in", self.name));
+        }
+        let expires = |token: &str| {
+            let claims: Value = serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(1)?).ok()?).ok()?;
+            claims["exp"].as_i64()
+        };
+        let valid = self.config.get("id-token").filter(|token| expires(token).is_none_or(|expires| expires > now_seconds));
+        let renew = "the id-token of auth-provider oidc is missing or has expired: the real kubectl renews it, or use an exec plug-in";
+        valid.cloned().ok_or_else(|| renew.to_owned())
+    }
+}

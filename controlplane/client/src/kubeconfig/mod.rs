@@ -1,0 +1,299 @@
+//! kubeconfig files: `KUBECONFIG`, `~/.kube/config`, `--kubeconfig`, contexts, and the in-cluster configuration of a pod.
+
+mod credentials;
+mod plugin;
+mod resolve;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+pub use self::plugin::{Interaction, Plugin, PluginError, Variable};
+pub use self::resolve::Resolved;
+use crate::client::{Client, Error};
+
+/// The file's content, as far as a client needs it (`Spec:` client-go `clientcmd/api/v1`).
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct KubeConfig {
+    /// `v1`.
+    #[serde(rename = "apiVersion")]
+    pub api_version: String,
+    /// `Config`.
+    pub kind: String,
+    /// Clusters by name.
+    #[serde(deserialize_with = "or_empty")]
+    pub clusters: Vec<NamedCluster>,
+    /// Contexts by name.
+    #[serde(deserialize_with = "or_empty")]
+    pub contexts: Vec<NamedContext>,
+    /// Which context is used.
+    #[serde(rename = "current-context")]
+    pub current_context: String,
+    /// Users by name.
+    #[serde(deserialize_with = "or_empty")]
+    pub users: Vec<NamedUser>,
+}
+
+/// kubectl writes an empty list as `null`.
+fn or_empty<'de, D: serde::Deserializer<'de>, T: Deserialize<'de> + Default>(from: D) -> Result<T, D::Error> {
+    Option::deserialize(from).map(Option::unwrap_or_default)
+}
+
+/// A cluster with its name.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NamedCluster {
+    pub name: String,
+    /// Where and whom to trust.
+    pub cluster: Cluster,
+}
+
+/// Where a cluster is and whom to trust.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Cluster {
+    /// Base address.
+    pub server: String,
+    /// Authority, base64 of PEM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate_authority_data: Option<String>,
+    /// Authority, a PEM file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub certificate_authority: Option<String>,
+    /// Trust anyone.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub insecure_skip_tls_verify: bool,
+    /// The name in the server's certificate, where that is not its host.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tls_server_name: Option<String>,
+    /// The proxy for all requests, whatever the environment says.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub proxy_url: Option<String>,
+    /// For plug-ins to know: this client never asks for compression.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub disable_compression: bool,
+    /// Each a `name` and an `extension`; one is for plug-ins.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub extensions: Vec<Value>,
+}
+
+/// A context with its name.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NamedContext {
+    pub name: String,
+    /// What it combines.
+    pub context: Context,
+}
+
+/// A cluster, a user and a namespace.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Context {
+    /// Cluster's name.
+    pub cluster: String,
+    /// User's name.
+    pub user: String,
+    /// Default namespace.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub namespace: Option<String>,
+}
+
+/// A user with its name.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NamedUser {
+    pub name: String,
+    /// Credentials.
+    #[serde(deserialize_with = "or_empty")]
+    pub user: User,
+}
+
+/// Credentials.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct User {
+    /// Certificate, base64 of PEM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_certificate_data: Option<String>,
+    /// Certificate, a PEM file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_certificate: Option<String>,
+    /// Key, base64 of PEM.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_key_data: Option<String>,
+    /// Key, a PEM file.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub client_key: Option<String>,
+    /// Bearer token.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token: Option<String>,
+    /// File of a bearer token, read again for each request.
+    #[serde(rename = "tokenFile", skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<String>,
+    /// For basic authentication, which a proxy before the server may want.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub username: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub password: Option<String>,
+    /// A program that gives credentials.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub exec: Option<Plugin>,
+    /// What plug-ins have replaced.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub auth_provider: Option<AuthProvider>,
+    /// Whom to act as.
+    #[serde(flatten)]
+    pub impersonation: Impersonation,
+}
+
+/// A source of credentials that is built into clients.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AuthProvider {
+    pub name: String,
+    pub config: BTreeMap<String, String>,
+}
+
+/// Another user to act as; nobody if it is empty.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Impersonation {
+    #[serde(rename = "as", skip_serializing_if = "Option::is_none")]
+    pub user: Option<String>,
+    #[serde(rename = "as-uid", skip_serializing_if = "Option::is_none")]
+    pub uid: Option<String>,
+    #[serde(rename = "as-groups", skip_serializing_if = "Vec::is_empty")]
+    pub groups: Vec<String>,
+    #[serde(rename = "as-user-extra", skip_serializing_if = "BTreeMap::is_empty")]
+    pub extra: BTreeMap<String, Vec<String>>,
+}
+
+/// The files that are read when none is named: those of `KUBECONFIG`, else `~/.kube/config`.
+pub fn default_paths() -> Vec<PathBuf> {
+    match std::env::var_os("KUBECONFIG") {
+        Some(list) if !list.is_empty() => std::env::split_paths(&list).filter(|path| !path.as_os_str().is_empty()).collect(),
+        _ => std::env::var_os("HOME").map(|home| vec![Path::new(&home).join(".kube/config")]).unwrap_or_default(),
+    }
+}
+
+/// Reads and merges files: the first that names a cluster, context, user or the current context wins. Missing files are passed over.
+///
+/// # Errors
+/// [`Error::Config`] naming the file that is unreadable.
+pub fn load(paths: &[PathBuf]) -> Result<KubeConfig, Error> {
+    load_by(paths, |path| std::fs::read_to_string(path))
+}
+
+/// [`load`], for a caller that knows more encodings.
+///
+/// # Errors
+/// As [`load`].
+pub fn load_by(paths: &[PathBuf], read: fn(&Path) -> std::io::Result<String>) -> Result<KubeConfig, Error> {
+    let mut merged = KubeConfig::default();
+    for path in paths {
+        let text = match read(path) {
+            Ok(text) => text,
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
+            Err(error) => return Err(Error::Config(format!("{}: {error}", path.display()))),
+        };
+        let mut file = KubeConfig::read(&text).map_err(|why| Error::Config(format!("{}: {why}", path.display())))?;
+        file.absolute(path.parent().unwrap_or(Path::new(".")));
+        merged.absorb(file);
+    }
+    Ok(merged)
+}
+
+/// The content of a file as kubectl reads it: JSON, or the first document of YAML 1.1 that is not empty; `null` if there is none.
+///
+/// # Errors
+/// Why it is neither.
+pub fn document(text: &str) -> Result<Value, String> {
+    if let Ok(value) = serde_json::from_str(text) {
+        return Ok(value);
+    }
+    let documents = trierarch_api::decode::parse_yaml_documents(text).map_err(|error| error.message)?;
+    Ok(documents.into_iter().next().unwrap_or_default())
+}
+
+/// Leaves out what is `null` or an empty text, which is how Go writes what is not set. What YAML takes for a number or a truth is a text wherever
+/// one is expected: a namespace may be called 2024.
+fn tidy(key: &str, value: &mut Value) {
+    match value {
+        _ if ["extensions", "insecure-skip-tls-verify", "disable-compression", "provideClusterInfo"].contains(&key) => {}
+        Value::Object(members) => {
+            members.retain(|_, member| !member.is_null() && member != "");
+            members.iter_mut().for_each(|(key, member)| tidy(key, member));
+        }
+        Value::Array(items) => {
+            items.retain(|item| !item.is_null());
+            items.iter_mut().for_each(|item| tidy(key, item));
+        }
+        Value::Bool(_) | Value::Number(_) => *value = Value::String(value.to_string()),
+        Value::Null | Value::String(_) => {}
+    }
+}
+
+impl KubeConfig {
+    fn read(text: &str) -> Result<Self, String> {
+        let mut value = document(text)?;
+        tidy("", &mut value);
+        if value.is_null() { Ok(Self::default()) } else { serde_json::from_value(value).map_err(|error| error.to_string()) }
+    }
+
+    fn absorb(&mut self, other: Self) {
+        if self.current_context.is_empty() {
+            self.current_context = other.current_context;
+        }
+        for entry in other.clusters {
+            if !self.clusters.iter().any(|have| have.name == entry.name) {
+                self.clusters.push(entry);
+            }
+        }
+        for entry in other.contexts {
+            if !self.contexts.iter().any(|have| have.name == entry.name) {
+                self.contexts.push(entry);
+            }
+        }
+        for entry in other.users {
+            if !self.users.iter().any(|have| have.name == entry.name) {
+                self.users.push(entry);
+            }
+        }
+    }
+
+    /// File names in a kubeconfig are relative to it.
+    fn absolute(&mut self, folder: &Path) {
+        let fix = |name: &mut Option<String>| {
+            if let Some(text) = name {
+                *text = folder.join(&*text).to_string_lossy().into_owned();
+            }
+        };
+        for entry in &mut self.clusters {
+            fix(&mut entry.cluster.certificate_authority);
+        }
+        for entry in &mut self.users {
+            fix(&mut entry.user.client_certificate);
+            fix(&mut entry.user.client_key);
+            fix(&mut entry.user.token_file);
+            // a bare name is looked for in PATH
+            if let Some(plugin) = entry.user.exec.as_mut().filter(|plugin| plugin.command.contains('/')) {
+                plugin.command = folder.join(&plugin.command).to_string_lossy().into_owned();
+            }
+        }
+    }
+}
+
+/// A client of the cluster that these files' current context names.
+///
+/// # Errors
+/// [`Error::Config`].
+pub fn client(paths: &[PathBuf], context: Option<&str>, user_agent: &str) -> Result<(Client, String), Error> {
+    let resolved = load(paths)?.resolve(context, user_agent)?;
+    Ok((Client::by(resolved.config, resolved.route)?, resolved.namespace))
+}

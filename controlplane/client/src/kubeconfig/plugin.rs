@@ -1,0 +1,183 @@
+//! Programs that give credentials. `Spec:` Kubernetes, "client-go credential plugins"; client.authentication.k8s.io, ExecCredential.
+
+use std::io::IsTerminal as _;
+use std::process::{Command, ExitStatus, Stdio};
+use std::sync::Arc;
+
+use jiff::Timestamp;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::credentials::Credentials;
+use crate::tls::{ClientIdentity, TlsError};
+
+/// `exec` of a user.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Plugin {
+    pub command: String,
+    pub args: Vec<String>,
+    /// Beside those of this process.
+    pub env: Vec<Variable>,
+    /// Of the ExecCredential that it is told and answers with.
+    pub api_version: String,
+    /// For the user, when the program is missing.
+    pub install_hint: String,
+    /// It is told which cluster the credentials are for.
+    pub provide_cluster_info: bool,
+    pub interactive_mode: Interaction,
+}
+
+/// A variable of a plug-in's environment.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Variable {
+    pub name: String,
+    pub value: String,
+}
+
+/// Whether a plug-in gets the terminal, to ask the user.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Interaction {
+    Never,
+    #[default]
+    IfAvailable,
+    Always,
+}
+
+/// Why a plug-in gave no credentials, in kubectl's words.
+#[derive(Debug, thiserror::Error)]
+pub enum PluginError {
+    #[error("exec plugin cannot support interactive mode: standard input is not a terminal")]
+    NoTerminal,
+    #[error("exec: executable {command} not found{}{hint}", if .hint.is_empty() { "" } else { "\n\n" })]
+    NotFound { command: String, hint: String },
+    #[error("exec: {command}: {reason}")]
+    Start { command: String, reason: std::io::Error },
+    #[error("exec: executable {command} failed with {status}")]
+    Failed { command: String, status: ExitStatus },
+    #[error("decoding stdout: {0}")]
+    Decode(serde_json::Error),
+    #[error("exec plugin is configured to use API version {configured}, plugin returned version {returned}")]
+    Version { configured: String, returned: String },
+    #[error("exec plugin didn't return a token or cert/key pair")]
+    Empty,
+    #[error("exec plugin returned only certificate or key, not both")]
+    HalfPair,
+    #[error("failed parsing client key/certificate: {0}")]
+    Certificate(TlsError),
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Answer {
+    api_version: String,
+    status: Option<Given>,
+}
+
+/// What a plug-in gives.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Given {
+    token: Option<String>,
+    client_certificate_data: Option<String>,
+    client_key_data: Option<String>,
+    expiration_timestamp: Option<Timestamp>,
+}
+
+impl Interaction {
+    fn gets_input(self, is_terminal: bool) -> Result<bool, PluginError> {
+        match self {
+            Self::Always if !is_terminal => Err(PluginError::NoTerminal),
+            mode => Ok(is_terminal && mode != Self::Never),
+        }
+    }
+}
+
+impl Given {
+    fn pair(&self) -> Option<(&str, &str)> {
+        self.client_certificate_data.as_deref().zip(self.client_key_data.as_deref())
+    }
+}
+
+impl Plugin {
+    /// Runs it now, and again before each request that finds its answer expired. That request's thread waits: the user may be typing.
+    pub(super) fn credentials(&self, cluster: Value) -> Result<Credentials, PluginError> {
+        let given = self.run(&cluster)?;
+        let identity = given.pair().map(|(certificate, key)| ClientIdentity::from_pem(certificate, key));
+        let identity = identity.transpose().map_err(PluginError::Certificate)?;
+        let (plugin, presented, given) = (self.clone(), identity.clone(), Mutex::new(given));
+        let token = move || {
+            let mut given = given.lock();
+            if given.expiration_timestamp.is_some_and(|end| end <= Timestamp::now()) {
+                match plugin.renew(&cluster, presented.as_deref()) {
+                    Ok(renewed) => *given = renewed,
+                    Err(error) => tracing::warn!(%error, "Could not renew credentials"),
+                }
+            }
+            given.token.clone()
+        };
+        Ok(Credentials { identity, token: Some(Arc::new(token)), basic: None })
+    }
+
+    fn renew(&self, cluster: &Value, identity: Option<&ClientIdentity>) -> Result<Given, PluginError> {
+        let given = self.run(cluster)?;
+        if let Some((identity, (certificate, key))) = identity.zip(given.pair()) {
+            identity.replace(certificate, key).map_err(PluginError::Certificate)?;
+        }
+        Ok(given)
+    }
+
+    fn run(&self, cluster: &Value) -> Result<Given, PluginError> {
+        let interactive = self.interactive_mode.gets_input(std::io::stdin().is_terminal())?;
+        let mut info = json!({"apiVersion": self.api_version, "kind": "ExecCredential", "spec": {"interactive": interactive}});
+        if self.provide_cluster_info {
+            info["spec"]["cluster"] = cluster.clone();
+        }
+        let command = self.command.clone();
+        let output = Command::new(&command)
+            .args(&self.args)
+            .envs(self.env.iter().map(|variable| (&variable.name, &variable.value)))
+            .env("KUBERNETES_EXEC_INFO", info.to_string())
+            .stdin(if interactive { Stdio::inherit() } else { Stdio::null() })
+            .stderr(Stdio::inherit())
+            .output();
+        match output {
+            Ok(output) if output.status.success() => self.read(&output.stdout),
+            Ok(output) => Err(PluginError::Failed { command, status: output.status }),
+            Err(reason) if reason.kind() != std::io::ErrorKind::NotFound => Err(PluginError::Start { command, reason }),
+            // the file may be a stranger's, and the hint goes to a terminal
+            Err(_) => Err(PluginError::NotFound { command, hint: self.install_hint.replace(|c: char| c.is_control() && c != '\n', " ") }),
+        }
+    }
+
+    fn read(&self, printed: &[u8]) -> Result<Given, PluginError> {
+        let Answer { api_version: returned, status } = serde_json::from_slice(printed).map_err(PluginError::Decode)?;
+        if !returned.is_empty() && !self.api_version.is_empty() && returned != self.api_version {
+            return Err(PluginError::Version { configured: self.api_version.clone(), returned });
+        }
+        let mut given = status.unwrap_or_default();
+        for part in [&mut given.token, &mut given.client_certificate_data, &mut given.client_key_data] {
+            part.take_if(|text| text.is_empty());
+        }
+        match (&given.token, &given.client_certificate_data, &given.client_key_data) {
+            (None, None, None) => Err(PluginError::Empty),
+            (_, Some(_), None) | (_, None, Some(_)) => Err(PluginError::HalfPair),
+            _ => Ok(given),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_plugin_gets_the_terminal_as_its_mode_says() {
+        let gets = |mode: Interaction| [true, false].map(|is_terminal| mode.gets_input(is_terminal).ok());
+        assert_eq!(gets(Interaction::Never), [Some(false), Some(false)]);
+        assert_eq!(gets(Interaction::IfAvailable), [Some(true), Some(false)]);
+        assert_eq!(gets(Interaction::Always), [Some(true), None]);
+    }
+}

@@ -1,0 +1,156 @@
+//! From a context to what a client needs: whom to trust, who we are, which way to take.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use serde_json::{Value, json};
+
+use super::{Cluster, Impersonation, KubeConfig, User};
+use crate::client::{Config, Error};
+use crate::route::{Proxy, Route};
+use crate::tls;
+
+/// What is escaped of a key that becomes part of a header's name.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
+/// The extension of a cluster that its plug-ins are told.
+const FOR_PLUGINS: &str = "client.authentication.k8s.io/exec";
+
+/// A context resolved to what a client needs.
+#[derive(Clone)]
+pub struct Resolved {
+    /// The client's configuration.
+    pub config: Config,
+    /// For [`crate::Client::by`]. The environment's proxies are not in it: parts of a cluster reach each other without them.
+    pub route: Route,
+    /// The context's namespace, `default` if it names none.
+    pub namespace: String,
+}
+
+impl KubeConfig {
+    /// PEM of the authority that the current context trusts, if it names one.
+    ///
+    /// # Errors
+    /// [`Error::Config`] when it cannot be read.
+    pub fn authority(&self) -> Result<Option<String>, Error> {
+        let context = self.contexts.iter().find(|entry| entry.name == self.current_context);
+        let cluster = context.and_then(|current| self.clusters.iter().find(|entry| entry.name == current.context.cluster));
+        cluster.map_or(Ok(None), |entry| entry.cluster.authority())
+    }
+
+    /// What a client needs to use a context (the current one if none is named). A user's plug-in is run for it.
+    ///
+    /// # Errors
+    /// [`Error::Config`] in kubectl's words when the context, cluster or user is missing, or there are no credentials to be had.
+    pub fn resolve(&self, context: Option<&str>, user_agent: &str) -> Result<Resolved, Error> {
+        let name = context.unwrap_or(&self.current_context);
+        if name.is_empty() && self.clusters.is_empty() {
+            return Err(Error::Config("no configuration has been provided, try setting KUBECONFIG or --kubeconfig".to_owned()));
+        }
+        let chosen = self
+            .contexts
+            .iter()
+            .find(|entry| entry.name == name)
+            .map(|entry| &entry.context)
+            .ok_or_else(|| Error::Config(format!("context {name:?} does not exist")))?;
+        let cluster = self
+            .clusters
+            .iter()
+            .find(|entry| entry.name == chosen.cluster)
+            .map(|entry| &entry.cluster)
+            .ok_or_else(|| Error::Config(format!("cluster {:?} does not exist", chosen.cluster)))?;
+        let empty = User::default();
+        let user = self.users.iter().find(|entry| entry.name == chosen.user).map_or(&empty, |entry| &entry.user);
+        let (server, authority) = (cluster.address(user), cluster.authority()?);
+        let mut route = Route { proxy: None, server_name: cluster.tls_server_name.clone(), headers: user.impersonation.headers()? };
+        if let Some(address) = &cluster.proxy_url {
+            let trust = || if cluster.insecure_skip_tls_verify { tls::insecure(None) } else { tls::public(authority.as_deref(), None) };
+            route.proxy = Some(Proxy::parse(address, trust).map_err(|e| Error::Config(e.to_string()))?);
+        }
+        let credentials = user.credentials(cluster.for_plugins(&server, authority.as_deref()))?;
+        route.headers.extend(credentials.basic.map(|value| ("Authorization".to_owned(), value)));
+        let tls = match authority {
+            // an address without TLS has nobody to trust
+            _ if cluster.insecure_skip_tls_verify || server.starts_with("http://") => tls::insecure(credentials.identity),
+            Some(authority) => tls::config(&authority, credentials.identity),
+            None => tls::public(None, credentials.identity),
+        };
+        Ok(Resolved {
+            config: Config {
+                servers: vec![server],
+                tls: Arc::new(tls.map_err(|e| Error::Config(e.to_string()))?),
+                token: credentials.token,
+                user_agent: user_agent.to_owned(),
+                timeout: Duration::from_secs(60),
+            },
+            route,
+            namespace: chosen.namespace.clone().filter(|n| !n.is_empty()).unwrap_or_else(|| "default".to_owned()),
+        })
+    }
+}
+
+impl Cluster {
+    /// The server with a scheme: where it has none, `https` if anything is said about TLS.
+    pub fn address(&self, user: &User) -> String {
+        let said = [&self.certificate_authority, &self.certificate_authority_data, &user.client_certificate, &user.client_certificate_data];
+        let scheme = if self.insecure_skip_tls_verify || said.into_iter().any(Option::is_some) { "https" } else { "http" };
+        if self.server.contains("://") { self.server.clone() } else { format!("{scheme}://{}", self.server) }
+    }
+
+    fn authority(&self) -> Result<Option<String>, Error> {
+        material("certificate-authority", self.certificate_authority_data.as_deref(), self.certificate_authority.as_deref())
+    }
+
+    /// `spec.cluster` of an ExecCredential.
+    fn for_plugins(&self, server: &str, authority: Option<&str>) -> Value {
+        let extension = self.extensions.iter().find(|entry| entry["name"] == FOR_PLUGINS);
+        let mut told = json!({
+            "server": server,
+            "tls-server-name": self.tls_server_name,
+            "insecure-skip-tls-verify": self.insecure_skip_tls_verify,
+            "certificate-authority-data": authority.map(|pem| base64::engine::general_purpose::STANDARD.encode(pem)),
+            "proxy-url": self.proxy_url,
+            "disable-compression": self.disable_compression,
+            "config": extension.map(|entry| &entry["extension"]),
+        });
+        if let Some(members) = told.as_object_mut() {
+            members.retain(|_, member| !matches!(member, Value::Null | Value::Bool(false)));
+        }
+        told
+    }
+}
+
+impl Impersonation {
+    /// `Spec:` Kubernetes, "User impersonation".
+    ///
+    /// # Errors
+    /// [`Error::Config`] when there is something but a user.
+    pub fn headers(&self) -> Result<Vec<(String, String)>, Error> {
+        let named = |name: &'static str| move |value: &String| (format!("Impersonate-{name}"), value.clone());
+        let mut headers: Vec<_> = self.user.iter().map(named("User")).chain(self.uid.iter().map(named("Uid"))).collect();
+        headers.extend(self.groups.iter().map(named("Group")));
+        for (key, values) in &self.extra {
+            headers.extend(values.iter().map(|value| (format!("Impersonate-Extra-{}", utf8_percent_encode(key, ESCAPED)), value.clone())));
+        }
+        if self.user.is_none() && !headers.is_empty() {
+            return Err(Error::Config("requesting uid, groups or user-extra without impersonating a user".to_owned()));
+        }
+        Ok(headers)
+    }
+}
+
+/// PEM that stands in the kubeconfig, or else in a file.
+pub(super) fn material(field: &str, data: Option<&str>, file: Option<&str>) -> Result<Option<String>, Error> {
+    if let Some(data) = data.filter(|data| !data.is_empty()) {
+        // `base64` breaks its lines
+        let data: String = data.split_whitespace().collect();
+        let bytes = base64::engine::general_purpose::STANDARD.decode(data);
+        let bytes = bytes.map_err(|e| Error::Config(format!("{field}-data is not base64: {e}")))?;
+        return String::from_utf8(bytes).map(Some).map_err(|e| Error::Config(format!("{field}-data is not PEM: {e}")));
+    }
+    match file.filter(|file| !file.is_empty()) {
+        Some(path) => std::fs::read_to_string(path).map(Some).map_err(|e| Error::Config(format!("unable to read {field} {path}: {e}"))),
+        None => Ok(None),
+    }
+}

@@ -1,0 +1,111 @@
+//! Requests over connections that a [`Route`] opens. reqwest opens its own, and cannot be told another name for TLS, or to trust a proxy otherwise
+//! than the server behind it.
+
+use std::collections::HashMap;
+use std::io;
+use std::time::Duration;
+
+use futures::{StreamExt as _, TryStreamExt as _};
+use http::header::{HOST, PROXY_AUTHORIZATION};
+use hyper::body::Incoming;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use reqwest::Body;
+use rustls::ClientConfig;
+use tokio::time::Instant;
+
+use super::{Address, Proxy, Route, in_time};
+use crate::client::{Error, chain};
+
+/// A connection that is silent for so long is asked whether it lives, and has as long to answer. Proxies drop idle ones without a word.
+const PING_TIME: Duration = Duration::from_secs(15);
+
+/// The connections of HTTP/2, by server. With HTTP/1 each request has its own.
+#[derive(Default)]
+pub(crate) struct Connections(tokio::sync::Mutex<HashMap<String, http2::SendRequest<Body>>>);
+
+enum Sender {
+    Http2(http2::SendRequest<Body>),
+    Http1(http1::SendRequest<Body>),
+    /// To a proxy that sends the request on.
+    Forwarded(http1::SendRequest<Body>, Option<String>),
+}
+
+impl Connections {
+    /// The answer; the request's timeout holds for its body, too.
+    pub(crate) async fn send(
+        &self,
+        route: &Route,
+        tls: &ClientConfig,
+        server: &str,
+        request: reqwest::Request,
+    ) -> Result<reqwest::Response, Error> {
+        let lost = |unsent| move |error: io::Error| Error::Transport { server: server.to_owned(), reason: chain(&error), unsent };
+        let deadline = request.timeout().map(|timeout| Instant::now() + *timeout);
+        let address = Address::parse(server).map_err(Error::Config)?;
+        let request = http::Request::try_from(request).map_err(|error| Error::Config(chain(&error)))?;
+        let sender = until(deadline, self.sender(route, tls, &address)).await.map_err(lost(true))?;
+        let (head, body) = until(deadline, sender.send(request)).await.map_err(lost(false))?.into_parts();
+        let pieces = reqwest::Response::from(http::Response::new(Body::wrap(body))).bytes_stream().map_err(io::Error::other).boxed();
+        let pieces = futures::stream::try_unfold(pieces, move |mut pieces| async move {
+            io::Result::Ok(until(deadline, pieces.try_next()).await?.map(|piece| (piece, pieces)))
+        });
+        Ok(http::Response::from_parts(head, Body::wrap_stream(pieces)).into())
+    }
+
+    async fn sender(&self, route: &Route, tls: &ClientConfig, server: &Address) -> io::Result<Sender> {
+        if let Some(proxy) = route.proxy.as_ref().filter(|proxy| !server.secure && Proxy::forwards(proxy)) {
+            return Ok(Sender::Forwarded(speak_http1(in_time(proxy.dial()).await?).await?, proxy.authorization()));
+        }
+        let mut open = self.0.lock().await;
+        if let Some(sender) = open.get(&server.to_string()).filter(|sender| !sender.is_closed()) {
+            return Ok(Sender::Http2(sender.clone()));
+        }
+        let (stream, is_http2) = route.open(server, tls, &[b"h2", b"http/1.1"]).await?;
+        if !is_http2 {
+            return Ok(Sender::Http1(speak_http1(stream).await?));
+        }
+        let mut builder = http2::Builder::new(TokioExecutor::new());
+        builder.timer(TokioTimer::new()).adaptive_window(true).keep_alive_interval(PING_TIME).keep_alive_timeout(PING_TIME);
+        let (sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+        // it ends with its last sender and answer, which hear of its errors
+        tokio::spawn(connection);
+        open.insert(server.to_string(), sender.clone());
+        Ok(Sender::Http2(sender))
+    }
+}
+
+impl Sender {
+    async fn send(self, mut request: http::Request<Body>) -> io::Result<http::Response<Incoming>> {
+        let host = request.uri().authority().map_or("", |authority| authority.as_str()).parse().map_err(io::Error::other)?;
+        let answer = match self {
+            Self::Http2(mut sender) => sender.send_request(request).await,
+            Self::Http1(mut sender) => {
+                request.headers_mut().insert(HOST, host);
+                *request.uri_mut() = request.uri().path_and_query().cloned().map(http::Uri::from).unwrap_or_default();
+                sender.send_request(request).await
+            }
+            Self::Forwarded(mut sender, login) => {
+                request.headers_mut().insert(HOST, host);
+                if let Some(login) = login {
+                    request.headers_mut().insert(PROXY_AUTHORIZATION, login.parse().map_err(io::Error::other)?);
+                }
+                sender.send_request(request).await
+            }
+        };
+        answer.map_err(io::Error::other)
+    }
+}
+
+async fn speak_http1(stream: super::Stream) -> io::Result<http1::SendRequest<Body>> {
+    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
+    tokio::spawn(connection);
+    Ok(sender)
+}
+
+async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    match deadline {
+        Some(deadline) => tokio::time::timeout_at(deadline, work).await.unwrap_or_else(|_late| Err(io::ErrorKind::TimedOut.into())),
+        None => work.await,
+    }
+}

@@ -1,0 +1,151 @@
+//! Tunnels through proxies. `Spec:` RFC 9110, CONNECT; RFC 1928 and 1929, SOCKS5 and its passwords.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use rustls::ClientConfig;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+use super::{Address, Stream, handshake};
+use crate::tls::TlsError;
+
+/// Of a proxy's answer to CONNECT.
+const HEAD_BYTES_MAX: usize = 64 << 10;
+
+/// A proxy.
+#[derive(Clone)]
+pub struct Proxy {
+    address: Address,
+    socks: bool,
+    /// Name and password.
+    login: Option<(Vec<u8>, Vec<u8>)>,
+    /// Whom to trust, if it speaks TLS itself.
+    tls: Option<Arc<ClientConfig>>,
+}
+
+/// Why an address is of no proxy. The address is not repeated: it may hold a password.
+#[derive(Debug, thiserror::Error)]
+pub enum ProxyError {
+    #[error("the proxy's address is no URL with a host")]
+    Address,
+    #[error("unsupported proxy scheme {0:?}, must be http, https, or socks5")]
+    Scheme(String),
+    #[error(transparent)]
+    Trust(#[from] TlsError),
+}
+
+impl Proxy {
+    /// The proxy at `http://`, `https://` or `socks5://`, which may have `NAME:PASSWORD@`. `trust` is asked for one that speaks TLS.
+    ///
+    /// # Errors
+    /// [`ProxyError`]
+    pub fn parse(text: &str, trust: impl FnOnce() -> Result<ClientConfig, TlsError>) -> Result<Self, ProxyError> {
+        let url = reqwest::Url::parse(text).map_err(|_why| ProxyError::Address)?;
+        let socks = match url.scheme() {
+            "http" | "https" => false,
+            "socks5" | "socks5h" => true,
+            other => return Err(ProxyError::Scheme(other.to_owned())),
+        };
+        let address = Address::of(&url, 1080).ok_or(ProxyError::Address)?;
+        let plain = |text: &str| percent_encoding::percent_decode_str(text).collect();
+        let login = (!url.username().is_empty()).then(|| (plain(url.username()), plain(url.password().unwrap_or_default())));
+        let tls = address.secure.then(trust).transpose()?.map(Arc::new);
+        Ok(Self { address, socks, login, tls })
+    }
+
+    /// Whether it takes requests of plain HTTP as they are: most refuse tunnels to other ports than those of TLS.
+    pub(super) fn forwards(&self) -> bool {
+        !self.socks
+    }
+
+    /// The value of `Proxy-Authorization`.
+    pub(super) fn authorization(&self) -> Option<String> {
+        let (name, password) = self.login.as_ref()?;
+        Some(format!("Basic {}", base64::engine::general_purpose::STANDARD.encode([name, &b":"[..], password].concat())))
+    }
+
+    /// A connection to the proxy itself.
+    pub(super) async fn dial(&self) -> io::Result<Stream> {
+        let dialing = async {
+            let stream = self.address.dial().await?;
+            match &self.tls {
+                Some(tls) => Ok(handshake(stream, &self.address.host, tls, &[]).await?.0),
+                None => Ok(stream),
+            }
+        };
+        dialing.await.map_err(|error| self.failed(&error))
+    }
+
+    /// A connection to a server, whose name the proxy looks up.
+    pub(super) async fn tunnel(&self, server: &Address) -> io::Result<Stream> {
+        let mut stream = self.dial().await?;
+        let asked = if self.socks { self.ask_socks(&mut stream, server).await } else { self.ask_http(&mut stream, server).await };
+        asked.map(|()| stream).map_err(|error| self.failed(&error))
+    }
+
+    fn failed(&self, error: &io::Error) -> io::Error {
+        io::Error::new(error.kind(), format!("proxyconnect {}: {error}", self.address))
+    }
+
+    async fn ask_http(&self, stream: &mut Stream, server: &Address) -> io::Result<()> {
+        let login = self.authorization().map(|value| format!("Proxy-Authorization: {value}\r\n")).unwrap_or_default();
+        send(stream, format!("CONNECT {server} HTTP/1.1\r\nHost: {server}\r\n{login}\r\n").as_bytes()).await?;
+        // byte by byte: what follows the head is the server's
+        let mut head = Vec::new();
+        while !head.ends_with(b"\r\n\r\n") && !head.ends_with(b"\n\n") {
+            if head.len() > HEAD_BYTES_MAX {
+                return Err(io::Error::other("its answer has no end"));
+            }
+            head.push(stream.read_u8().await?);
+        }
+        let head = String::from_utf8_lossy(&head);
+        match head.lines().next().and_then(|line| line.strip_prefix("HTTP/")?.split_once(' ')) {
+            Some((_, status)) if status.starts_with('2') => Ok(()),
+            Some((_, status)) => Err(io::Error::other(status.escape_debug().to_string())),
+            None => Err(io::Error::other("its answer is not HTTP")),
+        }
+    }
+
+    async fn ask_socks(&self, stream: &mut Stream, server: &Address) -> io::Result<()> {
+        const NO_LOGIN: u8 = 0;
+        const PASSWORD: u8 = 2;
+        send(stream, if self.login.is_some() { &[5, 2, NO_LOGIN, PASSWORD] } else { &[5, 1, NO_LOGIN] }).await?;
+        match (stream.read_u16().await?.to_be_bytes(), &self.login) {
+            ([5, NO_LOGIN], _) => {}
+            ([5, PASSWORD], Some((name, password))) => {
+                send(stream, &[vec![1], counted(name)?, counted(password)?].concat()).await?;
+                if stream.read_u16().await?.to_be_bytes()[1] != 0 {
+                    return Err(io::Error::other("it refuses this name and password"));
+                }
+            }
+            ([5, _], _) => return Err(io::Error::other("it wants a login of a kind that its address does not give")),
+            _ => return Err(io::Error::other("its answer is not SOCKS5")),
+        }
+        let host = match server.host.parse() {
+            Ok(IpAddr::V4(address)) => [&[1], &address.octets()[..]].concat(),
+            Ok(IpAddr::V6(address)) => [&[4], &address.octets()[..]].concat(),
+            Err(_a_name) => [vec![3], counted(server.host.as_bytes())?].concat(),
+        };
+        send(stream, &[&[5, 1, 0], &host[..], &server.port.to_be_bytes()].concat()).await?;
+        let own_address_bytes = match stream.read_u32().await?.to_be_bytes() {
+            [5, 0, _, 1] => 4,
+            [5, 0, _, 4] => 16,
+            [5, 0, _, 3] => usize::from(stream.read_u8().await?),
+            [_, code, ..] => return Err(io::Error::other(format!("it does not connect to {server} (SOCKS5 reply {code})"))),
+        };
+        stream.read_exact(&mut vec![0; own_address_bytes + 2]).await.map(drop)
+    }
+}
+
+async fn send(stream: &mut Stream, bytes: &[u8]) -> io::Result<()> {
+    stream.write_all(bytes).await?;
+    stream.flush().await
+}
+
+/// Bytes after their number.
+fn counted(bytes: &[u8]) -> io::Result<Vec<u8>> {
+    let count = u8::try_from(bytes.len()).map_err(|_long| io::Error::other("SOCKS5 takes no name or password of more than 255 bytes"))?;
+    Ok([&[count], bytes].concat())
+}
