@@ -155,14 +155,19 @@ async fn a_long_list_is_the_same_in_every_form() {
         object["metadata"]["annotations"] = json!({"a": "\"é".repeat(2000)});
         assert_eq!(client.post(MAPS, object).await.0, 201);
     }
-    let read = async |query: &str, accept: &str| whole(client.raw("GET", &format!("{MAPS}{query}"), &[("accept", accept)], "").await).await.unwrap();
+    let read = async |query: &str, accept: &str| {
+        whole(client.raw("GET", &format!("{MAPS}{query}"), &[("accept", accept)], "").await).await.unwrap()
+    };
     let parsed = async |query: &str, accept: &str| serde_json::from_slice::<Value>(&read(query, accept).await).unwrap();
     let names = |list: &Value| list["items"].as_array().unwrap().iter().map(|item| item["metadata"].clone()).collect::<Vec<_>>();
     let plain = parsed("", "application/json").await;
     assert_eq!(names(&plain).len(), 40);
     // the second time from what the first has kept
     for _ in 0..2 {
-        assert_eq!(names(&trierarch_api::protobuf::to_json(&read("", "application/vnd.kubernetes.protobuf").await).unwrap()), names(&plain));
+        assert_eq!(
+            names(&trierarch_api::protobuf::to_json(&read("", "application/vnd.kubernetes.protobuf").await).unwrap()),
+            names(&plain)
+        );
     }
     for form in ["Table", "PartialObjectMetadataList"] {
         let accept = format!("application/json;as={form};v=v1;g=meta.k8s.io");
