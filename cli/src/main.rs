@@ -76,8 +76,8 @@ enum Verb {
     /// Build, list, import, export, push and pull images
     Image(verbs::image::Args),
     /// Build an image from a Containerfile
-    #[command(after_help = verbs::image::BUILD_EXAMPLES)]
-    Build(verbs::image::Alone<verbs::image::BuildArgs>),
+    #[command(after_help = verbs::build::EXAMPLES)]
+    Build(verbs::image::Alone<verbs::build::Args>),
     /// List images
     Images(verbs::image::Alone<verbs::image::LsArgs>),
     /// Send an image to a registry: to the cluster's own unless the name begins with a host

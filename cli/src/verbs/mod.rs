@@ -2,6 +2,7 @@
 
 pub mod agent;
 pub mod attach;
+pub mod build;
 pub mod containers;
 pub mod cp;
 pub mod demo;
