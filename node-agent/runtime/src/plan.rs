@@ -344,7 +344,7 @@ fn process(spec: &ContainerSpec, facts: &Facts<'_>) -> Result<ProcessPlan> {
     }
     let masks = capabilities::masks(spec, spec.user.uid, facts.capabilities)?;
     let filter = if spec.privileged || !facts.seccomp { &Seccomp::Unconfined } else { &spec.seccomp };
-    let mut env = env_with_defaults(&spec.env, &facts.sandbox.hostname);
+    let mut env = env_with_defaults(&[&spec.env[..], &spec.secret_env].concat(), &facts.sandbox.hostname);
     if spec.tty && !spec.env.iter().any(|entry| entry.starts_with("TERM=")) {
         env.push("TERM=xterm".into());
     }

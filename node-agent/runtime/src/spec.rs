@@ -88,6 +88,9 @@ pub struct ContainerSpec {
     pub args: Vec<String>,
     /// `KEY=value`, in order. `PATH` defaults to the usual one, `HOSTNAME` to the sandbox', `HOME` to the user's directory in `/etc/passwd`.
     pub env: Vec<String>,
+    /// More of `env`, which is never written to disk: only the runtime that created the container knows it.
+    #[serde(skip)]
+    pub secret_env: Vec<String>,
     /// Working directory, created when missing; empty means `/`.
     pub cwd: String,
     /// Who the process is.
