@@ -77,7 +77,7 @@ enum Verb {
     Image(verbs::image::Args),
     /// Build an image from a Containerfile
     #[command(after_help = verbs::build::EXAMPLES)]
-    Build(verbs::image::Alone<verbs::build::Args>),
+    Build(verbs::image::Alone<Box<verbs::build::Args>>),
     /// List images
     Images(verbs::image::Alone<verbs::image::LsArgs>),
     /// Send an image to a registry: to the cluster's own unless the name begins with a host

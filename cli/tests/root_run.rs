@@ -498,6 +498,20 @@ fn containers_resolve_what_the_machine_resolves() {
 }
 
 #[test]
+fn a_build_gets_secrets_and_arguments_from_files_and_the_environment() {
+    let world = World::new();
+    let (context, key) = (world.path("context"), world.path("key"));
+    std::fs::write(&key, "filed").unwrap();
+    let run = "RUN --mount=type=secret,id=a --mount=type=secret,id=B,env=B echo $(cat /run/secrets/a) $B $C $(ip -o link show up | wc -l)";
+    let secret = format!("id=a,src={}", key.display());
+    let mut build =
+        world.command(&["build", "-t", "s:1", "--secret", &secret, "--secret", "id=B", "--build-arg", "C", "--network", "none"]);
+    let output = build.arg(write(&context, &format!("FROM box:1\nARG C\n{run}\n"))).envs([("B", "set"), ("C", "too")]).output().unwrap();
+    assert!(String::from_utf8_lossy(&output.stderr).contains("\nfiled set too 1\n"), "{output:?}");
+    world.nothing_is_left();
+}
+
+#[test]
 fn an_interrupted_build_leaves_nothing() {
     let world = World::new();
     let context = world.path("slow");

@@ -30,7 +30,7 @@ pub struct Args {
 pub enum Action {
     /// Build an image from a Containerfile
     #[command(after_help = super::build::EXAMPLES)]
-    Build(super::build::Args),
+    Build(Box<super::build::Args>),
     /// Send an image to a registry: to the cluster's own unless the name begins with a host
     Push(Named),
     /// Fetch an image from a registry
@@ -129,7 +129,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     let store = Store::open(data_dir.join("images")).with_context(|| format!("cannot open the images in {}", data_dir.display()))?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     match args.action {
-        Action::Build(args) => super::build::run(runtime, &store, &data_dir, args),
+        Action::Build(args) => super::build::run(runtime, &store, &data_dir, *args),
         Action::Push(Named { name }) => runtime.block_on(push(&store, &data_dir, &name)),
         Action::Pull(Named { name }) => {
             let reference = reference(&name)?;

@@ -78,7 +78,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 /// A registry that wants to be left alone for longer is not waited for: its user hears of it instead.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
-const USER_AGENT: &str = concat!("trierarch/", env!("CARGO_PKG_VERSION"));
+pub(crate) const USER_AGENT: &str = concat!("trierarch/", env!("CARGO_PKG_VERSION"));
 
 /// All ways to ask for an image, in order: mirrors, then its host with each of our credentials.
 pub(crate) fn endpoints(reference: &Reference, options: &RegistryOptions) -> Vec<Endpoint> {
@@ -226,7 +226,7 @@ fn is_loopback(host: &str) -> bool {
 }
 
 /// TLS needs a process-wide provider; a program that has chosen one keeps it.
-fn install_crypto() {
+pub(crate) fn install_crypto() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         if rustls::crypto::CryptoProvider::get_default().is_none() {

@@ -1,12 +1,18 @@
 //! `trierarch build`: an image from a Containerfile.
 
+mod secret;
+mod ssh;
+
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use trierarch_images::build::BuildOptions;
+use trierarch_images::build::{BuildOptions, Network, TargetPlatform};
 use trierarch_images::{Reference, Store};
 
+use self::secret::SecretOption;
+use self::ssh::SshOption;
 use super::Exit;
 use super::image::progress;
 use crate::local::builder::Builder;
@@ -16,12 +22,15 @@ use crate::registries;
 const END_TIMEOUT: Duration = Duration::from_secs(5);
 /// What a process says that a signal has ended.
 const INTERRUPTED: u8 = 130;
+/// The variable, or the argument, that makes a build reproducible.
+const EPOCH: &str = "SOURCE_DATE_EPOCH";
 
 /// Shown below the help of `build`.
 pub const EXAMPLES: &str = "\
 Examples:
   trierarch build -t shop:1 .
   trierarch build -t shop:2 --build-arg VERSION=2 --target web .
+  trierarch build -t shop:3 --secret id=npm,src=.npmrc --ssh default .
 
 FROM scratch, an image that is here, a stage, or an image to be pulled. What .containerignore or .dockerignore names stays out. RUN has this
 machine's network. Unchanged steps are taken from the cache; --no-cache does every step again.";
@@ -32,12 +41,12 @@ pub struct Args {
     /// Name of the result (may be given several times)
     #[arg(short, long = "tag", required = true)]
     pub tags: Vec<String>,
-    /// The Containerfile [default: Containerfile or Dockerfile in the context]
+    /// The Containerfile; - for standard input [default: Containerfile or Dockerfile in the context]
     #[arg(short, long)]
     pub file: Option<PathBuf>,
-    /// A value of ARG, as NAME=VALUE
-    #[arg(long = "build-arg", value_parser = pair)]
-    pub build_args: Vec<(String, String)>,
+    /// A value of ARG, as NAME=VALUE, or as NAME for that of the environment
+    #[arg(long = "build-arg", value_parser = argument)]
+    pub build_args: Vec<(String, Option<String>)>,
     /// A label, as NAME=VALUE
     #[arg(long = "label", value_parser = pair)]
     pub labels: Vec<(String, String)>,
@@ -47,12 +56,34 @@ pub struct Args {
     /// Do every step again
     #[arg(long)]
     pub no_cache: bool,
+    /// For RUN --mount=type=secret, as id=ID,src=FILE or id=ID,env=VARIABLE
+    #[arg(long = "secret", value_name = "SECRET", value_parser = SecretOption::parse)]
+    pub secrets: Vec<SecretOption>,
+    /// For RUN --mount=type=ssh and ADD of a repository: default for $SSH_AUTH_SOCK, ID=SOCKET or ID=KEY[,KEY]
+    #[arg(long, value_parser = SshOption::parse)]
+    pub ssh: Vec<SshOption>,
+    /// What the image is for, such as linux/arm64 [default: this machine]
+    #[arg(long)]
+    pub platform: Option<TargetPlatform>,
+    /// The network of a RUN that names none; default is host
+    #[arg(long, value_parser = ["default", "host", "none"], default_value = "default")]
+    pub network: String,
+    /// What a RUN may ask for; it has the host's network in any case
+    #[arg(long, value_delimiter = ',', value_parser = ["security.insecure", "network.host"])]
+    pub allow: Vec<String>,
     /// The directory that COPY and ADD read
     pub context: PathBuf,
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {
     text.split_once('=').map(|(name, value)| (name.to_owned(), value.to_owned())).ok_or_else(|| format!("{text:?}: write NAME=VALUE"))
+}
+
+fn argument(text: &str) -> Result<(String, Option<String>), String> {
+    match text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value.to_owned()))) {
+        ("", _) => Err("write NAME=VALUE".to_owned()),
+        (name, value) => Ok((name.to_owned(), value)),
+    }
 }
 
 /// Builds the image and names it.
@@ -71,18 +102,28 @@ pub fn run(runtime: tokio::runtime::Runtime, store: &Store, data_dir: &Path, arg
         .iter()
         .map(|tag| Reference::parse(tag).with_context(|| format!("{tag:?} is no image name")))
         .collect::<anyhow::Result<_>>()?;
+    let secrets = args.secrets.iter().map(|secret| Ok((secret.id.clone(), secret.read()?))).collect::<anyhow::Result<_>>()?;
+    let agents: Vec<_> = args.ssh.iter().map(SshOption::open).collect::<anyhow::Result<_>>()?;
+    let given = [(EPOCH.to_owned(), None)].into_iter().chain(args.build_args);
+    let given: BTreeMap<String, String> =
+        given.filter_map(|(name, value)| value.or_else(|| std::env::var(&name).ok()).map(|value| (name, value))).collect();
     let builder = Builder::open(data_dir)?;
     let options = BuildOptions {
         context: args.context,
-        file: args.file,
+        file: args.file.map(|file| if file == Path::new("-") { "/dev/stdin".into() } else { file }),
         tags,
-        args: args.build_args.into_iter().collect(),
         labels: args.labels.into_iter().collect(),
         target: args.target,
         no_cache: args.no_cache,
-        source_date_epoch: std::env::var("SOURCE_DATE_EPOCH").ok().and_then(|seconds| seconds.parse().ok()),
+        source_date_epoch: given.get(EPOCH).and_then(|seconds| seconds.parse().ok()),
+        args: given,
         registry: runtime.block_on(registries::for_pulls(data_dir)),
         runner: Some(builder.runner()),
+        platform: args.platform,
+        network: if args.network == "none" { Network::None } else { Network::Host },
+        allow_insecure: args.allow.iter().any(|what| what == "security.insecure"),
+        secrets,
+        ssh_agents: args.ssh.iter().zip(&agents).map(|(option, agent)| (option.id.clone(), agent.socket.clone())).collect(),
     };
     let outcome = runtime.block_on(async {
         tokio::select! {

@@ -12,7 +12,7 @@ use crate::lease::{Lease, file_names};
 use crate::store::{Store, contents};
 
 /// Steps unused for longer are forgotten.
-const KEEP: Duration = Duration::from_secs(7 * 24 * 3600);
+pub(super) const KEEP: Duration = Duration::from_secs(7 * 24 * 3600);
 
 /// What a step made.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -59,7 +59,8 @@ impl Store {
         self.write_file(&self.path("build").join(key.hex()), &serde_json::to_vec(step).expect("a step has only string keys"))
     }
 
-    /// Forgets all cached build steps; `gc` then frees their layers. Returns how many there were.
+    /// Forgets all cached build steps; `gc` then frees their layers. Returns how many there were. The directories of `RUN --mount=type=cache` go
+    /// too, unless a build uses them.
     ///
     /// # Errors
     /// The file system refused.
@@ -70,12 +71,14 @@ impl Store {
             let path = directory.join(name);
             fs::remove_file(&path).during("remove", &path)?;
         }
+        self.remove_cache_mounts(|_, _| true)?;
         Ok(names.len())
     }
 
-    /// Blobs and chains that the cache keeps. Old steps are forgotten.
+    /// Blobs and chains that the cache keeps. Old steps are forgotten, and old cache mounts removed.
     pub(crate) fn cached_steps(&self, now: SystemTime) -> Result<(Vec<Digest>, Vec<String>), StoreError> {
         let directory = self.path("build");
+        self.remove_cache_mounts(|_, used| now.duration_since(used).unwrap_or_default() > KEEP)?;
         let (mut blobs, mut chains) = (Vec::new(), Vec::new());
         for name in file_names(&directory)? {
             let path = directory.join(&name);

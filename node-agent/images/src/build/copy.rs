@@ -1,303 +1,255 @@
-//! COPY and ADD: finding the sources, and writing them into the image's tree.
+//! Writing the sources of a COPY or ADD into the image's tree.
 
+use std::collections::HashMap;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read, Write};
-use std::os::fd::AsRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open};
-use nix::sys::stat::{Mode, SFlag};
-use sha2::{Digest as _, Sha256};
-use trierarch_runtime::resolve::open_below;
+use nix::errno::Errno;
+use nix::sys::stat::SFlag;
 
-use super::glob::{self, Glob};
-use super::ignore::Ignore;
-use crate::bounds::{DEPTH_MAX, unpacked_bytes_max};
+use super::chmod::Chmod;
+use super::layer::image_attributes;
+use super::sources::{Source, SourceEntry};
+use crate::bounds::unpacked_bytes_max;
 use crate::compression::decompress_added;
-use crate::digest::Digest;
 use crate::error::ExtractError;
-use crate::tree::{Attributes, Tree, TreePath, finish_file};
+use crate::tree::{Attributes, Tree, TreePath, finish_file, kind};
 use crate::unpack::{Whiteouts, extract_archive};
 
-/// One source of a COPY: a file, a directory, a link.
-#[derive(Debug)]
-pub(crate) struct Source {
-    /// Its name in a destination that is a directory.
-    pub(crate) name: String,
-    /// Its content is copied, not the directory itself.
-    pub(crate) directory: bool,
-    /// Itself, or what is in it, parents first.
-    pub(crate) entries: Vec<SourceEntry>,
-}
-
-#[derive(Debug)]
-pub(crate) struct SourceEntry {
-    /// Relative to the source; empty for a source that is a file.
-    pub(crate) name: PathBuf,
-    pub(crate) path: PathBuf,
-    pub(crate) meta: fs::Metadata,
-}
+/// Links followed for one path, as by the kernel.
+const LINKS_MAX: u32 = 40;
 
 /// What a COPY or ADD does with its sources.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Placement {
     /// Absolute, with a slash at the end if it was written so.
     pub(crate) destination: String,
-    /// Owner of everything; `None` keeps the sources' (COPY --from).
+    /// Owner of everything. Without one, files are root's, and what archives hold keeps its owners.
     pub(crate) owner: Option<(u32, u32)>,
-    /// Owner of what archives hold; `None` keeps the archive's, since a root file system has many.
-    pub(crate) archive_owner: Option<(u32, u32)>,
-    pub(crate) mode: Option<u32>,
-    /// ADD: archives are extracted.
-    pub(crate) extract: bool,
+    /// Without an owner, files keep theirs: they come from an image.
+    pub(crate) keep_owners: bool,
+    pub(crate) chmod: Option<Chmod>,
     /// Files that stand in the Containerfile.
     pub(crate) inline: Vec<(String, String)>,
 }
 
-/// Why sources cannot be found or placed.
+/// Why sources cannot be placed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CopyError {
-    #[error("{pattern}")]
-    Match { pattern: String, source: io::Error },
-    #[error("{name}")]
-    List { name: String, source: io::Error },
-    #[error("no source files were specified: {pattern:?} fits nothing")]
-    NoMatch { pattern: String },
-    #[error("failed to calculate checksum of {pattern:?}: not found")]
-    NotFound { pattern: String },
-    #[error("{path}")]
-    Entry { path: PathBuf, source: Box<CopyError> },
+    #[error("/{path}")]
+    Entry { path: PathBuf, source: io::Error },
     #[error("cannot replace the directory /{path} by a file")]
     ReplaceDirectory { path: PathBuf },
     #[error("cannot replace the file /{path} by a directory")]
     ReplaceFile { path: PathBuf },
     #[error(transparent)]
-    Read(io::Error),
-    #[error(transparent)]
-    Write(io::Error),
-    #[error(transparent)]
     Extract(ExtractError),
 }
 
-/// The files that patterns stand for, sorted. A pattern that fits nothing is an error.
-pub(crate) fn find_sources(root: &Path, patterns: &[String], ignore: Option<&Ignore>) -> Result<Vec<Source>, CopyError> {
-    let mut sources = Vec::new();
-    for pattern in patterns {
-        let parts: Vec<String> = TreePath::clamp(pattern.as_bytes())
-            .to_path()
-            .to_string_lossy()
-            .split('/')
-            .filter(|part| *part != ".")
-            .map(str::to_owned)
-            .collect();
-        let mut names = vec![String::new()];
-        for part in &parts {
-            names = names
-                .iter()
-                .map(|name| expand_part(root, name, part))
-                .collect::<io::Result<Vec<_>>>()
-                .map_err(|source| CopyError::Match { pattern: pattern.clone(), source })?
-                .concat();
-        }
-        let found = sources.len();
-        for name in names {
-            let Some(path) = resolve(root, &name) else { continue };
-            let meta = fs::symlink_metadata(&path).map_err(|source| CopyError::List { name: name.clone(), source })?;
-            let hidden = |name: &str| ignore.is_some_and(|ignore| !name.is_empty() && ignore.hides(name));
-            let descend = meta.is_dir() && (!hidden(&name) || ignore.is_some_and(Ignore::has_exceptions));
-            let mut entries = Vec::new();
-            if descend {
-                walk(&path, Path::new(""), &name, &hidden, ignore.is_some_and(Ignore::has_exceptions), &mut entries)
-                    .map_err(|source| CopyError::List { name: name.clone(), source })?;
-            } else if !meta.is_dir() && !hidden(&name) {
-                entries.push(SourceEntry { name: PathBuf::new(), path, meta: meta.clone() });
-            }
-            if hidden(&name) && entries.is_empty() {
-                continue;
-            }
-            let base = name.rsplit('/').next().unwrap_or_default().to_owned();
-            sources.push(Source { name: base, directory: meta.is_dir(), entries });
-        }
-        if sources.len() == found {
-            return Err(match glob::is_pattern(pattern) {
-                true => CopyError::NoMatch { pattern: pattern.clone() },
-                false => CopyError::NotFound { pattern: pattern.clone() },
-            });
-        }
-    }
-    Ok(sources)
-}
-
-/// A digest of names, kinds, modes and content; not of times, which a checkout changes.
-pub(crate) fn digest_of(sources: &[Source]) -> io::Result<Digest> {
-    let mut hasher = Sha256::new();
-    let mut buffer = vec![0; 1 << 17];
-    for source in sources {
-        hasher.update(format!("{}\0{}\0", source.name, source.directory));
-        for entry in &source.entries {
-            hasher.update(entry.name.as_os_str().as_bytes());
-            hasher.update(format!(
-                "\0{:o}\0{}\0{}\0",
-                entry.meta.mode(),
-                if entry.meta.is_file() { entry.meta.len() } else { 0 },
-                entry.meta.rdev()
-            ));
-            if entry.meta.is_symlink() {
-                hasher.update(fs::read_link(&entry.path)?.as_os_str().as_bytes());
-            } else if entry.meta.is_file() {
-                let mut file = File::open(&entry.path)?;
-                loop {
-                    let count = file.read(&mut buffer)?;
-                    if count == 0 {
-                        break;
-                    }
-                    hasher.update(&buffer[..count]);
-                }
-            }
-        }
-        hasher.update([0xff]);
-    }
-    Ok(Digest::from_hasher(hasher))
-}
-
-/// Writes the sources into the tree at `root`.
-pub(crate) fn place(root: &Path, sources: &[Source], placement: &Placement) -> Result<(), CopyError> {
-    let mut tree = Tree::open(root, &[]).map_err(CopyError::Write)?;
-    let destination = TreePath::clamp(placement.destination.as_bytes());
-    let into_directory = placement.destination.ends_with('/')
-        || placement.destination.ends_with("/.")
-        || sources.len() + placement.inline.len() > 1
-        || destination.is_root()
-        || tree.leads_to_directory(&destination);
-    let mut writer = Writer { tree: &mut tree, root, placement };
-    for source in sources {
-        let target = if into_directory && !source.directory { destination.join(source.name.as_ref()) } else { destination.clone() };
-        writer.source(source, &target)?;
-    }
-    for (name, content) in &placement.inline {
-        let target = if into_directory { destination.join(name.as_ref()) } else { destination.clone() };
-        writer.inline(&target, content)?;
-    }
-    Ok(())
-}
-
-struct Writer<'a> {
-    tree: &'a mut Tree,
+/// An image's tree. Links in it are followed as a container would see them, those that lead to nothing yet too.
+pub(crate) struct Destination<'a> {
+    tree: Tree,
     root: &'a Path,
-    placement: &'a Placement,
 }
 
-impl Writer<'_> {
-    fn source(&mut self, source: &Source, target: &TreePath) -> Result<(), CopyError> {
-        if source.directory {
-            self.directory(target, &Attributes { mode: self.placement.mode.unwrap_or(0o755), ..self.owned(0, 0) })?;
-        } else if self.placement.extract
-            && let [entry] = source.entries.as_slice()
-            && self.extract(entry, target)?
-        {
-            return Ok(());
+impl<'a> Destination<'a> {
+    pub(crate) fn open(root: &'a Path) -> Result<Self, CopyError> {
+        Ok(Self { tree: Tree::open(root, &[]).map_err(at(&TreePath::default()))?, root })
+    }
+
+    /// Writes the sources where the placement says.
+    pub(crate) fn place(&mut self, sources: &[Source], placement: &Placement) -> Result<(), CopyError> {
+        let destination = self.follow(&placement.destination)?;
+        let into_directory = placement.destination.ends_with('/')
+            || placement.destination.ends_with("/.")
+            || sources.len() + placement.inline.len() > 1
+            || self.tree.leads_to_directory(&destination);
+        let target = |name: &str| match TreePath::clamp(name.as_bytes()).name() {
+            Some(name) if into_directory => destination.join(name),
+            _ => destination.clone(),
+        };
+        let owner = placement.owner.unwrap_or_default();
+        let directory_mode = if let Some(Chmod::Octal(mode)) = placement.chmod { mode & 0o777 } else { 0o755 };
+        for source in sources {
+            if source.unpack
+                && let [entry] = &source.entries[..]
+                && source.meta.is_file()
+                && is_archive(&entry.path)
+            {
+                self.make_directories(&destination, owner, 0o755)?;
+                self.extract(entry, &destination, placement.owner)?;
+            } else if source.meta.is_dir() {
+                self.make_directories(&destination, owner, directory_mode)?;
+                self.entries(source, &destination, placement)?;
+            } else {
+                self.make_directories(&target(&source.name).parent(), owner, directory_mode)?;
+                self.entries(source, &target(&source.name), placement)?;
+            }
         }
-        for entry in &source.entries {
-            let path = match entry.name.as_os_str().is_empty() {
-                true => target.clone(),
-                false => entry.name.iter().fold(target.clone(), |path, part| path.join(part)),
-            };
-            self.entry(entry, &path).map_err(|error| CopyError::Entry { path: entry.path.clone(), source: Box::new(error) })?;
+        for (name, content) in &placement.inline {
+            let path = target(name);
+            self.make_directories(&path.parent(), owner, directory_mode)?;
+            self.check_no_directory(&path)?;
+            let mode = placement.chmod.as_ref().map_or(0o644, |chmod| chmod.apply(0o644, false));
+            let written = self.tree.create_file(&path).and_then(|mut file| {
+                file.write_all(content.as_bytes())?;
+                finish_file(&file, &Attributes { mode, uid: owner.0, gid: owner.1, ..Attributes::default() })
+            });
+            written.map_err(at(&path))?;
         }
         Ok(())
     }
 
-    fn entry(&mut self, entry: &SourceEntry, path: &TreePath) -> Result<(), CopyError> {
-        let meta = &entry.meta;
-        let kind = meta.file_type();
-        let mut attributes = Attributes {
-            mode: self.placement.mode.unwrap_or(meta.mode() & 0o7777),
-            mtime: (meta.mtime(), meta.mtime_nsec()),
-            ..self.owned(meta.uid(), meta.gid())
-        };
-        if kind.is_dir() {
-            return self.directory(path, &attributes);
+    /// Makes a copy of a source under this name. Unlike with COPY, a directory itself keeps its mode.
+    pub(crate) fn replicate(&mut self, source: &Source, name: &str, keep_owners: bool) -> Result<(), CopyError> {
+        let (path, placement) = (TreePath::clamp(name.as_bytes()), Placement { keep_owners, ..Placement::default() });
+        if source.meta.is_dir() {
+            self.tree.directory(&path, &attributes(&source.meta, &placement)).map_err(at(&path))?;
         }
-        if kind.is_socket() {
-            return Ok(());
+        self.entries(source, &path, &placement)
+    }
+
+    /// Makes a directory unless it is there, with those above it.
+    pub(crate) fn ensure_directory(&mut self, path: &str, owner: (u32, u32)) -> Result<(), CopyError> {
+        self.make_directories(&self.follow(path)?, owner, 0o755)
+    }
+
+    /// Makes an empty file unless something is there, with the directories above it.
+    pub(crate) fn ensure_file(&mut self, path: &str) -> Result<(), CopyError> {
+        let path = self.follow(path)?;
+        self.make_directories(&path.parent(), (0, 0), 0o755)?;
+        match self.kind(&path)? {
+            Some(_) => Ok(()),
+            None => self.tree.create_file(&path).map(drop).map_err(at(&path)),
         }
-        if self.tree.leads_to_directory(path) && !kind.is_symlink() {
-            return Err(CopyError::ReplaceDirectory { path: path.to_path() });
-        }
-        if kind.is_symlink() {
-            let target = fs::read_link(&entry.path).map_err(CopyError::Read)?;
-            return self.tree.symlink(path, target.as_os_str().as_bytes(), &attributes).map_err(CopyError::Write);
-        }
-        if kind.is_file() {
-            if self.placement.owner.is_none() {
-                attributes.xattrs = image_attributes(&entry.path).map_err(CopyError::Read)?;
+    }
+
+    fn entries(&mut self, source: &Source, target: &TreePath, placement: &Placement) -> Result<(), CopyError> {
+        let mut first_names: HashMap<(u64, u64), TreePath> = HashMap::new();
+        let mut times = Vec::new();
+        for entry in source.entries.iter().filter(|entry| !entry.meta.file_type().is_socket()) {
+            let path = entry.name.iter().fold(target.clone(), |path, part| path.join(part));
+            let mut attributes = attributes(&entry.meta, placement);
+            attributes.mtime = source.mtime.map_or(attributes.mtime, |seconds| (seconds, 0));
+            attributes.xattrs = image_attributes(&entry.path).map_err(at(&path))?;
+            if entry.meta.is_dir() {
+                match self.kind(&path)? {
+                    Some(SFlag::S_IFDIR) if entry.on_the_way => continue,
+                    None | Some(SFlag::S_IFDIR) => self.tree.directory(&path, &attributes).map_err(at(&path))?,
+                    // `/bin` is a link in many images
+                    Some(_) if self.tree.leads_to_directory(&path) => continue,
+                    Some(_) => return Err(CopyError::ReplaceFile { path: path.to_path() }),
+                }
+                times.push((path, attributes.mtime));
+                continue;
             }
-            let mut from = File::open(&entry.path).map_err(CopyError::Read)?;
-            let mut to = self.tree.create_file(path).map_err(CopyError::Write)?;
-            io::copy(&mut from, &mut to).map_err(CopyError::Write)?;
-            return finish_file(&to, &attributes).map_err(CopyError::Write);
+            if !entry.meta.is_symlink() {
+                self.check_no_directory(&path)?;
+            }
+            let inode = (entry.meta.dev(), entry.meta.ino());
+            match first_names.get(&inode) {
+                Some(first) if self.tree.hard_link(&path, first).map_err(at(&path))? => {}
+                _ => self.write(entry, &path, &attributes).map_err(at(&path))?,
+            }
+            if entry.meta.is_file() && entry.meta.nlink() > 1 {
+                first_names.entry(inode).or_insert(path);
+            }
         }
-        let flag = match kind {
+        // last, since every new entry changes its directory's time
+        times.iter().try_for_each(|(path, mtime)| self.tree.set_directory_time(path, *mtime).map_err(at(path)))
+    }
+
+    fn write(&mut self, SourceEntry { path: from, meta, .. }: &SourceEntry, path: &TreePath, attributes: &Attributes) -> io::Result<()> {
+        let special = match meta.file_type() {
+            kind if kind.is_symlink() => return self.tree.symlink(path, fs::read_link(from)?.as_os_str().as_bytes(), attributes),
+            kind if kind.is_file() => {
+                let (mut from, mut to) = (File::open(from)?, self.tree.create_file(path)?);
+                io::copy(&mut from, &mut to)?;
+                return finish_file(&to, attributes);
+            }
             kind if kind.is_fifo() => SFlag::S_IFIFO,
             kind if kind.is_block_device() => SFlag::S_IFBLK,
             _ => SFlag::S_IFCHR,
         };
-        let device = (nix::sys::stat::major(meta.rdev()), nix::sys::stat::minor(meta.rdev()));
-        self.tree.special(path, flag, device, &attributes).map_err(CopyError::Write)
+        self.tree.special(path, special, (nix::sys::stat::major(meta.rdev()), nix::sys::stat::minor(meta.rdev())), attributes)
     }
 
-    /// A directory that is there, even by way of a link, stays as it is.
-    fn directory(&mut self, path: &TreePath, attributes: &Attributes) -> Result<(), CopyError> {
-        if path.is_root() || self.tree.leads_to_directory(path) {
-            return Ok(());
-        }
-        if self.tree.stat(path).map_err(CopyError::Write)?.is_some() {
-            return Err(CopyError::ReplaceFile { path: path.to_path() });
-        }
-        self.tree.directory(path, attributes).map_err(CopyError::Write)
-    }
-
-    fn inline(&mut self, path: &TreePath, content: &str) -> Result<(), CopyError> {
-        let attributes = Attributes { mode: self.placement.mode.unwrap_or(0o644), ..self.owned(0, 0) };
-        let outcome = self.tree.create_file(path).and_then(|mut file| {
-            file.write_all(content.as_bytes())?;
-            finish_file(&file, &attributes)
-        });
-        outcome.map_err(CopyError::Write)
-    }
-
-    /// Extracts an archive; `false` if the file is none.
-    fn extract(&mut self, entry: &SourceEntry, target: &TreePath) -> Result<bool, CopyError> {
-        if !entry.meta.is_file() || !is_archive(&entry.path) {
-            return Ok(false);
-        }
-        // `ADD rootfs.tar /dir` means /dir itself, whether it ends with a slash or not.
-        let target = if self.placement.destination.ends_with('/')
-            || self.tree.leads_to_directory(&TreePath::clamp(self.placement.destination.as_bytes()))
-        {
-            TreePath::clamp(self.placement.destination.as_bytes())
-        } else {
-            target.clone()
-        };
-        self.directory(&target, &Attributes { mode: 0o755, ..self.owned(0, 0) })?;
-        let file = File::open(&entry.path).map_err(CopyError::Read)?;
-        let mut plain = decompress_added(file).map_err(CopyError::Read)?;
-        let bytes_max = unpacked_bytes_max(entry.meta.len());
-        extract_archive(&mut plain, bytes_max, self.root, &[], &target, Whiteouts::Literal, self.placement.archive_owner)
+    fn extract(&mut self, entry: &SourceEntry, target: &TreePath, owner: Option<(u32, u32)>) -> Result<(), CopyError> {
+        let before = self.tree.stat(target).map_err(at(target))?;
+        let mut plain = File::open(&entry.path).and_then(decompress_added).map_err(at(target))?;
+        extract_archive(&mut plain, unpacked_bytes_max(entry.meta.len()), self.root, &[], target, Whiteouts::Literal, owner)
             .map_err(CopyError::Extract)?;
-        Ok(true)
+        // The archive may have replaced directories that the tree has open.
+        *self = Self::open(self.root)?;
+        // Its `./` is whatever directory it was made in, and says nothing of `/tmp`.
+        let Some(stat) = before else { return Ok(()) };
+        let kept = Attributes { mode: stat.st_mode, uid: stat.st_uid, gid: stat.st_gid, mtime: (stat.st_mtime, 0), xattrs: Vec::new() };
+        self.tree.directory(target, &kept).map_err(at(target))
     }
 
-    fn owned(&self, uid: u32, gid: u32) -> Attributes {
-        let (uid, gid) = self.placement.owner.unwrap_or((uid, gid));
-        Attributes { uid, gid, ..Attributes::default() }
+    /// The path has no link in it.
+    fn make_directories(&mut self, path: &TreePath, (uid, gid): (u32, u32), mode: u32) -> Result<(), CopyError> {
+        let mut missing = Vec::new();
+        let mut path = path.clone();
+        loop {
+            match self.kind(&path)? {
+                Some(SFlag::S_IFDIR) => break,
+                Some(_) => return Err(CopyError::ReplaceFile { path: path.to_path() }),
+                None => missing.push(path.clone()),
+            }
+            path = path.parent();
+        }
+        let attributes = Attributes { mode, uid, gid, ..Attributes::default() };
+        missing.iter().rev().try_for_each(|path| self.tree.directory(path, &attributes).map_err(at(path)))
+    }
+
+    /// Where a path leads to, whether something is there or not.
+    fn follow(&self, text: &str) -> Result<TreePath, CopyError> {
+        let names = |path: &Path| path.iter().rev().map(OsString::from).collect::<Vec<_>>();
+        let mut rest = names(&TreePath::clamp(text.as_bytes()).to_path());
+        let (mut path, mut links) = (TreePath::default(), 0);
+        while let Some(name) = rest.pop() {
+            path = match name.as_bytes() {
+                b"/" => TreePath::default(),
+                b"." => path,
+                b".." => path.parent(),
+                _ if self.kind(&path.join(&name))? != Some(SFlag::S_IFLNK) => path.join(&name),
+                _ if links == LINKS_MAX => return Err(at(&path.join(&name))(Errno::ELOOP.into())),
+                _ => {
+                    links += 1;
+                    rest.extend(names(&fs::read_link(self.root.join(path.join(&name).to_path())).map_err(at(&path))?));
+                    path
+                }
+            };
+        }
+        Ok(path)
+    }
+
+    fn check_no_directory(&self, path: &TreePath) -> Result<(), CopyError> {
+        if self.kind(path)? == Some(SFlag::S_IFDIR) { Err(CopyError::ReplaceDirectory { path: path.to_path() }) } else { Ok(()) }
+    }
+
+    fn kind(&self, path: &TreePath) -> Result<Option<SFlag>, CopyError> {
+        Ok(self.tree.stat(path).map_err(at(path))?.as_ref().map(kind))
     }
 }
 
+fn attributes(meta: &fs::Metadata, placement: &Placement) -> Attributes {
+    let (uid, gid) = placement.owner.unwrap_or(if placement.keep_owners { (meta.uid(), meta.gid()) } else { (0, 0) });
+    let mode = placement.chmod.as_ref().map_or(meta.mode() & 0o7777, |chmod| chmod.apply(meta.mode(), meta.is_dir()));
+    Attributes { mode, uid, gid, mtime: (meta.mtime(), meta.mtime_nsec()), xattrs: Vec::new() }
+}
+
+fn at(path: &TreePath) -> impl Fn(io::Error) -> CopyError {
+    move |source| CopyError::Entry { path: path.to_path(), source }
+}
+
 /// Whether a file is a tar archive, plain or packed.
-pub(crate) fn is_archive(path: &Path) -> bool {
+fn is_archive(path: &Path) -> bool {
     let mut head = Vec::new();
     let read = File::open(path).and_then(decompress_added).and_then(|plain| plain.take(512).read_to_end(&mut head));
     read.is_ok()
@@ -311,145 +263,15 @@ fn is_old_header(head: &[u8], sum: u32) -> bool {
     sum != 0 && sum == computed
 }
 
-fn image_attributes(path: &Path) -> io::Result<Vec<(std::ffi::OsString, Vec<u8>)>> {
-    let mut found = Vec::new();
-    for name in xattr::list(path)? {
-        if (name == "security.capability" || name.as_bytes().starts_with(b"user."))
-            && let Some(value) = xattr::get(path, &name)?
-        {
-            found.push((name, value));
-        }
-    }
-    Ok(found)
-}
-
-/// The names that fit one more part of a pattern below `name`.
-fn expand_part(root: &Path, name: &str, part: &str) -> io::Result<Vec<String>> {
-    let join = |child: &str| if name.is_empty() { child.to_owned() } else { format!("{name}/{child}") };
-    if !glob::is_pattern(part) {
-        return Ok(vec![join(part)]);
-    }
-    let pattern = Glob::name(part).map_err(io::Error::other)?;
-    let Some(directory) = resolve(root, name).filter(|path| path.is_dir()) else { return Ok(Vec::new()) };
-    let mut names = Vec::new();
-    for entry in fs::read_dir(directory)? {
-        if let Ok(child) = entry?.file_name().into_string()
-            && pattern.fits(&child)
-        {
-            names.push(join(&child));
-        }
-    }
-    names.sort();
-    Ok(names)
-}
-
-/// Where a name leads to, links followed inside the root only.
-fn resolve(root: &Path, name: &str) -> Option<PathBuf> {
-    let base = open(root, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty()).ok()?;
-    let how =
-        OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
-    let found = open_below(&base, if name.is_empty() { "." } else { name }, how).ok()?;
-    fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd())).ok()
-}
-
-/// Lists a directory's content, parents first, sorted. Directories that are hidden appear only if something in them does not.
-fn walk(
-    path: &Path,
-    name: &Path,
-    full: &str,
-    hidden: &dyn Fn(&str) -> bool,
-    exceptions: bool,
-    out: &mut Vec<SourceEntry>,
-) -> io::Result<()> {
-    if name.components().count() > DEPTH_MAX {
-        return Err(io::Error::other(format!("there are more than {DEPTH_MAX} directories in each other")));
-    }
-    let mut children: Vec<_> = fs::read_dir(path)?.map(|entry| entry.map(|entry| entry.file_name())).collect::<Result<Vec<_>, _>>()?;
-    children.sort();
-    for child in children {
-        let path = path.join(&child);
-        let full = if full.is_empty() { child.to_string_lossy().into_owned() } else { format!("{full}/{}", child.to_string_lossy()) };
-        let meta = fs::symlink_metadata(&path)?;
-        let unseen = hidden(&full);
-        if unseen && !(meta.is_dir() && exceptions) {
-            continue;
-        }
-        let name = name.join(&child);
-        let is_dir = meta.is_dir();
-        let at = out.len();
-        out.push(SourceEntry { name: name.clone(), path: path.clone(), meta });
-        if is_dir {
-            walk(&path, &name, &full, hidden, exceptions, out)?;
-            if unseen && out.len() == at + 1 {
-                out.pop();
-            }
-        }
-    }
-    Ok(())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::testing::{archive, file, gzip};
 
-    fn names(sources: &[Source]) -> Vec<String> {
-        sources
-            .iter()
-            .flat_map(|source| source.entries.iter().map(move |entry| format!("{}:{}", source.name, entry.name.display())))
-            .collect()
-    }
-
-    fn context() -> tempfile::TempDir {
-        let context = tempfile::Builder::new().prefix("tritest-context-").tempdir().unwrap();
-        for (name, content) in [("a.txt", "a"), ("b.txt", "b"), ("src/main.c", "m"), ("src/deep/x.o", "o"), ("src/keep.o", "k")] {
-            let path = context.path().join(name);
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, content).unwrap();
-        }
-        std::os::unix::fs::symlink("/etc/passwd", context.path().join("escape")).unwrap();
-        std::os::unix::fs::symlink("src", context.path().join("alias")).unwrap();
-        context
-    }
-
-    fn find(context: &Path, patterns: &[&str], ignore: &str) -> Result<Vec<Source>, CopyError> {
-        let patterns: Vec<String> = patterns.iter().map(|pattern| (*pattern).to_owned()).collect();
-        find_sources(context, &patterns, Some(&Ignore::parse(ignore).unwrap()))
-    }
-
-    #[test]
-    fn sources_are_found_sorted_and_filtered() {
-        let context = context();
-        let found = |patterns: &[&str], ignore: &str| names(&find(context.path(), patterns, ignore).unwrap());
-        assert_eq!(found(&["*.txt"], ""), ["a.txt:", "b.txt:"]);
-        assert_eq!(found(&["src"], ""), ["src:deep", "src:deep/x.o", "src:keep.o", "src:main.c"]);
-        assert_eq!(found(&["/src/../alias/main.c"], ""), ["main.c:"]);
-        assert_eq!(found(&["src"], "**/*.o\n!src/keep.o"), ["src:deep", "src:keep.o", "src:main.c"]);
-        assert_eq!(found(&["src"], "src\n!src/main.c"), ["src:main.c"]);
-        assert_eq!(found(&["../../b.txt"], ""), ["b.txt:"], "nothing is above the context");
-        assert!(find(context.path(), &["none"], "").unwrap_err().to_string().contains("\"none\""));
-        assert!(find(context.path(), &["*.rs"], "").unwrap_err().to_string().contains("fits nothing"));
-        assert!(find(context.path(), &["a.txt"], "*.txt").is_err(), "an ignored file is not there");
-        assert!(find(context.path(), &["escape"], "").is_err(), "a link out of the context leads nowhere");
-    }
-
-    #[test]
-    fn the_digest_sees_content_modes_and_names_but_no_times() {
-        let context = context();
-        let digest = || digest_of(&find(context.path(), &["src", "a.txt"], "").unwrap()).unwrap();
-        let before = digest();
-        File::options().append(true).open(context.path().join("a.txt")).unwrap().set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
-        assert_eq!(digest(), before);
-        fs::write(context.path().join("a.txt"), "A").unwrap();
-        let changed = digest();
-        assert_ne!(changed, before);
-        fs::rename(context.path().join("src/main.c"), context.path().join("src/name.c")).unwrap();
-        assert_ne!(digest(), changed);
-    }
-
     #[test]
     fn archives_are_known_by_their_content() {
-        let context = context();
+        let context = tempfile::tempdir().unwrap();
+        fs::write(context.path().join("a.txt"), "a").unwrap();
         let plain = archive(&[file("x", b"y")]);
         for (name, content) in [("plain", plain.clone()), ("packed", gzip(&plain))] {
             fs::write(context.path().join(name), content).unwrap();

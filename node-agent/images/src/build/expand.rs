@@ -1,5 +1,7 @@
 //! Words, quotes and variables of a Containerfile. Pure. Spec: the Dockerfile reference, "Environment replacement".
 
+use super::substring::{self, Cut, PatternError};
+
 /// Why a text cannot be split or expanded.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ExpandError {
@@ -9,6 +11,8 @@ pub(crate) enum ExpandError {
     OpenDoubleQuote,
     #[error("syntax error: missing '{end}'")]
     Unclosed { end: char },
+    #[error(transparent)]
+    Pattern(#[from] PatternError),
     #[error("syntax error: bad substitution")]
     BadSubstitution,
     #[error("unsupported modifier ({modifier}) in substitution")]
@@ -67,8 +71,8 @@ pub(crate) fn split_words(text: &str, escape: char) -> Result<Vec<String>, Expan
 const ADDED_BYTES_MAX: usize = 1 << 20;
 const DEPTH_MAX: u32 = 64;
 
-/// Removes quotes and replaces variables: `$x`, `${x}`, `${x:-word}`, `${x:+word}`, `${x:?word}`, and these without the colon. Nothing is replaced
-/// in single quotes.
+/// Removes quotes and replaces variables: `$x`, `${x}`; `${x:-word}`, `${x:+word}`, `${x:?word}`, and these without the colon; `${x#pattern}`,
+/// `${x%pattern}`, `${x/pattern/word}`, and these with their first sign doubled. Nothing is replaced in single quotes.
 pub(crate) fn expand(text: &str, escape: char, lookup: &dyn Fn(&str) -> Option<String>) -> Result<String, ExpandError> {
     Expander::new(&text.chars().collect::<Vec<char>>(), escape, lookup).until(None)
 }
@@ -84,6 +88,8 @@ struct Expander<'a> {
     at: usize,
     escape: char,
     has_quotes: bool,
+    /// Inside a pattern, where an escaped star is not a star.
+    keeps_escapes: bool,
     lookup: &'a dyn Fn(&str) -> Option<String>,
     added_bytes: usize,
     depth: u32,
@@ -91,7 +97,7 @@ struct Expander<'a> {
 
 impl<'a> Expander<'a> {
     fn new(chars: &'a [char], escape: char, lookup: &'a dyn Fn(&str) -> Option<String>) -> Self {
-        Self { chars, at: 0, escape, has_quotes: true, lookup, added_bytes: 0, depth: 0 }
+        Self { chars, at: 0, escape, has_quotes: true, keeps_escapes: false, lookup, added_bytes: 0, depth: 0 }
     }
 
     /// Expands up to `end`, which is consumed, or to the end of the text.
@@ -100,7 +106,10 @@ impl<'a> Expander<'a> {
         while let Some(c) = self.next() {
             match c {
                 c if Some(c) == end => return Ok(out),
-                c if c == self.escape => out.extend(self.next()),
+                c if c == self.escape => {
+                    out.extend(self.keeps_escapes.then_some('\\'));
+                    out.extend(self.next());
+                }
                 '\'' if self.has_quotes => self.single_quoted(&mut out)?,
                 '"' if self.has_quotes => self.double_quoted(&mut out)?,
                 '$' => self.variable(&mut out)?,
@@ -161,16 +170,23 @@ impl<'a> Expander<'a> {
         if operator == '}' {
             return self.add(out, &value.unwrap_or_default());
         }
+        if let '#' | '%' | '/' = operator {
+            let doubled = self.chars.get(self.at) == Some(&operator);
+            self.at += usize::from(doubled);
+            let pattern = self.inner(if operator == '/' { '/' } else { '}' }, true)?;
+            let cut = match operator {
+                '#' => Cut::Prefix { longest: doubled },
+                '%' => Cut::Suffix { longest: doubled },
+                _ => Cut::Replace { all: doubled, with: self.inner('}', false)? },
+            };
+            let changed = substring::cut(&value.unwrap_or_default(), &pattern, &cut, ADDED_BYTES_MAX)?;
+            return self.add(out, &changed);
+        }
         let colon = operator == ':';
         if colon {
             operator = self.next().ok_or(ExpandError::Unclosed { end: '}' })?;
         }
-        self.depth += 1;
-        if self.depth > DEPTH_MAX {
-            return Err(ExpandError::TooDeep);
-        }
-        let word = self.until(Some('}'))?;
-        self.depth -= 1;
+        let word = self.inner('}', false)?;
         // With a colon, an empty value counts as none.
         let value = value.filter(|value| !(colon && value.is_empty()));
         match (operator, value) {
@@ -184,6 +200,19 @@ impl<'a> Expander<'a> {
         Ok(())
     }
 
+    /// A word inside the braces.
+    fn inner(&mut self, end: char, is_pattern: bool) -> Result<String, ExpandError> {
+        self.depth += 1;
+        if self.depth > DEPTH_MAX {
+            return Err(ExpandError::TooDeep);
+        }
+        let outer = std::mem::replace(&mut self.keeps_escapes, is_pattern);
+        let word = self.until(Some(end))?;
+        self.keeps_escapes = outer;
+        self.depth -= 1;
+        Ok(word)
+    }
+
     fn add(&mut self, out: &mut String, value: &str) -> Result<(), ExpandError> {
         self.added_bytes += value.len();
         if self.added_bytes > ADDED_BYTES_MAX {
@@ -193,12 +222,16 @@ impl<'a> Expander<'a> {
         Ok(())
     }
 
+    /// As in a shell, a number and some signs are names too; they have no value.
     fn name(&mut self) -> String {
-        let start = self.at;
-        while self.chars.get(self.at).is_some_and(|c| c.is_ascii_alphanumeric() || *c == '_') {
-            self.at += 1;
-        }
-        self.chars[start..self.at].iter().collect()
+        let rest = &self.chars[self.at..];
+        let length = match rest.first() {
+            Some('@' | '*' | '#' | '?' | '-' | '$' | '!') => 1,
+            Some('0'..='9') => rest.iter().take_while(|c| c.is_ascii_digit()).count(),
+            _ => rest.iter().take_while(|c| c.is_alphanumeric() || **c == '_').count(),
+        };
+        self.at += length;
+        rest[..length].iter().collect()
     }
 
     fn next(&mut self) -> Option<char> {
@@ -247,7 +280,11 @@ mod tests {
             ("${x:?oh}", "value"),
             ("it\\'s", "it's"),
             ("$", "$"),
-            ("a$-b", "a$-b"),
+            ("a$-b$1c$/", "abc$/"),
+            ("${x#v?}", "lue"),
+            ("${path%%$none *}", "/a"),
+            ("${path//\\//-$x-}", "-value-a b"),
+            ("${none#a}", ""),
             ("\"one two\"three", "one twothree"),
         ] {
             assert_eq!(expand(text, '\\', &lookup).as_deref(), Ok(expected), "{text}");
@@ -280,7 +317,7 @@ mod tests {
         }
 
         #[test]
-        fn nothing_makes_it_panic(text in "[$\\{\\}:?+'\"\\\\x -]{0,30}") {
+        fn nothing_makes_it_panic(text in "[$\\{\\}:?+#%/*'\"\\\\x -]{0,30}") {
             let _any_outcome = expand(&text, '\\', &lookup);
             let _any_outcome = split_words(&text, '\\');
         }

@@ -30,6 +30,15 @@ impl Ignore {
     pub(crate) fn parse(text: &str) -> Result<Self, IgnoreError> {
         // No name ends with a carriage return: it ends a line with a line feed, or, in old files, alone.
         let lines = text.lines().enumerate().flat_map(|(number, line)| line.split('\r').map(move |line| (number, line)));
+        Self::of(lines.filter(|(_, line)| !line.starts_with('#')))
+    }
+
+    /// The patterns of `--exclude`, which work in the same way.
+    pub(crate) fn of_patterns(patterns: &[String]) -> Result<Self, IgnoreError> {
+        Self::of(patterns.iter().map(String::as_str).enumerate())
+    }
+
+    fn of<'a>(lines: impl Iterator<Item = (usize, &'a str)>) -> Result<Self, IgnoreError> {
         let rules = lines.filter_map(|(number, line)| rule(line, number + 1).transpose());
         Ok(Self { rules: rules.collect::<Result<_, _>>()? })
     }
@@ -59,9 +68,6 @@ impl Rule {
 }
 
 fn rule(line: &str, number: usize) -> Result<Option<Rule>, IgnoreError> {
-    if line.starts_with('#') {
-        return Ok(None);
-    }
     let line = line.trim();
     let (again, pattern) = match line.strip_prefix('!') {
         Some(rest) if rest.trim().is_empty() => return Err(IgnoreError::EmptyExclusion { line: number }),

@@ -1,7 +1,7 @@
 //! An overlay's upper directory as a layer: sorted, with whiteouts in the image format's form. Spec: OCI image-spec, layer.md.
 
 use std::collections::HashMap;
-use std::ffi::{OsStr, OsString};
+use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Write};
 use std::os::unix::ffi::OsStrExt;
@@ -168,19 +168,26 @@ impl<W: Write> Writer<'_, W> {
     }
 }
 
-/// Attributes that belong to the image: capabilities and users' own, not overlayfs's and not this machine's security labels.
+/// A file's attributes as PAX records.
 fn plain_attributes(path: &Path) -> io::Result<Vec<(String, Vec<u8>)>> {
+    let is_moved = |name: OsString| [&b"trusted.overlay.redirect"[..], b"trusted.overlay.metacopy"].contains(&name.as_bytes());
+    if xattr::list(path)?.any(is_moved) {
+        return Err(io::Error::other(format!("{} was renamed or changed by overlayfs without its content", path.display())));
+    }
+    let records = image_attributes(path)?.into_iter().filter_map(|(name, value)| Some((format!("SCHILY.xattr.{}", name.to_str()?), value)));
+    Ok(records.collect())
+}
+
+/// Attributes that belong to the image, sorted: capabilities and users' own, not overlayfs's and not this machine's security labels.
+pub(crate) fn image_attributes(path: &Path) -> io::Result<Vec<(OsString, Vec<u8>)>> {
+    let names = match xattr::list(path) {
+        // a context may lie on any file system
+        Err(error) if error.raw_os_error() == Some(nix::errno::Errno::ENOTSUP as i32) => return Ok(Vec::new()),
+        names => names?,
+    };
     let mut found = Vec::new();
-    for name in xattr::list(path)? {
-        if name.as_bytes().starts_with(b"trusted.overlay.redirect") || name.as_bytes().starts_with(b"trusted.overlay.metacopy") {
-            return Err(io::Error::other(format!("{} was renamed or changed by overlayfs without its content", path.display())));
-        }
-        if (name == OsStr::new("security.capability") || name.as_bytes().starts_with(b"user."))
-            && let Some(text) = name.to_str()
-            && let Some(value) = xattr::get(path, &name)?
-        {
-            found.push((format!("SCHILY.xattr.{text}"), value));
-        }
+    for name in names.filter(|name| name == "security.capability" || name.as_bytes().starts_with(b"user.")) {
+        found.extend(xattr::get(path, &name)?.map(|value| (name, value)));
     }
     found.sort();
     Ok(found)
@@ -191,7 +198,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     use super::*;
-    use crate::build::overlay::{Workspace, with_mounts};
+    use crate::build::overlay::Workspace;
     use crate::image::Image;
     use crate::progress::Progress;
     use crate::testing::{archive, dir, file, store_with};
@@ -205,24 +212,23 @@ mod tests {
         let lease = store.lease().unwrap();
         let image = store.find("base:1").unwrap().unwrap();
         let lower = store.prepare(&image).unwrap();
-        let workspace = directory.path().join("layers/tritest");
-        fs::create_dir(&workspace).unwrap();
-        let workspace = Workspace::create(&workspace).unwrap();
-        with_mounts(&lower, None, &workspace, |views| {
-            let at = |name: &str| views.merged.join(name);
-            fs::remove_file(at("d/gone")).unwrap();
-            fs::remove_dir_all(at("o")).unwrap();
-            fs::create_dir(at("o")).unwrap();
-            fs::write(at("o/new"), b"5").unwrap();
-            fs::write(at("f"), b"changed").unwrap();
-            fs::hard_link(at("f"), at("g")).unwrap();
-            std::os::unix::fs::symlink("d/kept", at("link")).unwrap();
-            std::os::unix::fs::chown(at("o/new"), Some(3_000_000), Some(7)).unwrap();
-            fs::set_permissions(at("o/new"), fs::Permissions::from_mode(0o4711)).unwrap();
-            xattr::set(at("o/new"), "user.note", b"hello").unwrap();
-            fs::write(at(&"long".repeat(40)), b"6").unwrap();
-        })
-        .unwrap();
+        let workspace = Workspace::create(&directory.path().join("layers/tritest"), &lower).unwrap();
+        workspace
+            .enter(|root| {
+                let at = |name: &str| root.join(name);
+                fs::remove_file(at("d/gone")).unwrap();
+                fs::remove_dir_all(at("o")).unwrap();
+                fs::create_dir(at("o")).unwrap();
+                fs::write(at("o/new"), b"5").unwrap();
+                fs::write(at("f"), b"changed").unwrap();
+                fs::hard_link(at("f"), at("g")).unwrap();
+                std::os::unix::fs::symlink("d/kept", at("link")).unwrap();
+                std::os::unix::fs::chown(at("o/new"), Some(3_000_000), Some(7)).unwrap();
+                fs::set_permissions(at("o/new"), fs::Permissions::from_mode(0o4711)).unwrap();
+                xattr::set(at("o/new"), "user.note", b"hello").unwrap();
+                fs::write(at(&"long".repeat(40)), b"6").unwrap();
+            })
+            .unwrap();
         let options = LayerOptions { mtime_max: Some(1_000_000), ..LayerOptions::default() };
         let layer = commit_upper(&store, &workspace.upper, &lower.lowerdirs(), options, &lease).unwrap().unwrap();
         let again = commit_upper(&store, &workspace.upper, &lower.lowerdirs(), options, &lease).unwrap().unwrap();
@@ -230,20 +236,21 @@ mod tests {
         let image = Image { layers: vec![image.layers[0].clone(), layer], ..image };
         let both = store.unpack(&image, &Progress::none()).unwrap();
         let check = directory.path().join("layers/tritest2");
-        fs::create_dir(&check).unwrap();
-        with_mounts(&both, None, &Workspace::create(&check).unwrap(), |views| {
-            let at = |name: &str| views.merged.join(name);
-            let names = |name: &str| crate::lease::file_names(&at(name)).unwrap();
-            assert_eq!((names("d"), names("o")), (vec!["kept".to_owned()], vec!["new".to_owned()]));
-            assert_eq!((fs::read(at("f")).unwrap(), fs::read(at("g")).unwrap()), (b"changed".to_vec(), b"changed".to_vec()));
-            assert_eq!(fs::metadata(at("f")).unwrap().nlink(), 2);
-            let new = fs::metadata(at("o/new")).unwrap();
-            assert_eq!((new.mode() & 0o7777, new.uid(), new.gid(), new.mtime()), (0o4711, 3_000_000, 7, 1_000_000));
-            assert_eq!(xattr::get(at("o/new"), "user.note").unwrap().unwrap(), b"hello");
-            assert_eq!(fs::read_link(at("link")).unwrap(), Path::new("d/kept"));
-            assert_eq!(fs::read(at(&"long".repeat(40))).unwrap(), b"6");
-        })
-        .unwrap();
+        Workspace::create(&check, &both)
+            .unwrap()
+            .enter(|root| {
+                let at = |name: &str| root.join(name);
+                let names = |name: &str| crate::lease::file_names(&at(name)).unwrap();
+                assert_eq!((names("d"), names("o")), (vec!["kept".to_owned()], vec!["new".to_owned()]));
+                assert_eq!((fs::read(at("f")).unwrap(), fs::read(at("g")).unwrap()), (b"changed".to_vec(), b"changed".to_vec()));
+                assert_eq!(fs::metadata(at("f")).unwrap().nlink(), 2);
+                let new = fs::metadata(at("o/new")).unwrap();
+                assert_eq!((new.mode() & 0o7777, new.uid(), new.gid(), new.mtime()), (0o4711, 3_000_000, 7, 1_000_000));
+                assert_eq!(xattr::get(at("o/new"), "user.note").unwrap().unwrap(), b"hello");
+                assert_eq!(fs::read_link(at("link")).unwrap(), Path::new("d/kept"));
+                assert_eq!(fs::read(at(&"long".repeat(40))).unwrap(), b"6");
+            })
+            .unwrap();
         let untouched = commit_upper(&store, &check.join("upper"), &both.lowerdirs(), options, &lease).unwrap();
         assert_eq!(untouched, None, "reading changes nothing");
     }

@@ -4,20 +4,31 @@
 //! does so in an overlay of the layers so far; what it leaves in the upper directory is the new layer. Steps are remembered by everything that
 //! went into them, so an unchanged build makes nothing again and gives the same image.
 
+mod agent;
+mod bases;
 pub(crate) mod cache;
+mod cache_mount;
+mod chmod;
 mod copy;
 mod execute;
 mod expand;
 pub(crate) mod glob;
 mod ignore;
+mod instruction;
 mod layer;
+mod mount;
 mod overlay;
 mod parse;
 mod plan;
+mod platform;
+mod remote;
 mod run;
+mod secret;
+mod sources;
 mod state;
+mod substring;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -25,16 +36,20 @@ use std::sync::Arc;
 
 use trierarch_runtime::text;
 
-pub use self::run::RuntimeRunner;
+pub use self::instruction::Network;
+pub use self::parse::fields;
+pub use self::platform::{PlatformError, TargetPlatform};
+pub use self::run::{RunRequest, RunStep, RuntimeRunner};
+pub use self::secret::Secret;
 
-use self::parse::Kind;
-use self::plan::{Base, Plan};
+use self::bases::{BaseError, BaseImage, Bases};
+use self::plan::{ImageName, Plan, Triggers, Wanted};
 use crate::error::{StoreError, chain};
 use crate::image::Image;
-use crate::layers::RootfsLayers;
+use crate::lease::Lease;
 use crate::progress::Progress;
-use crate::pull::{PullError, pull};
-use crate::reference::{Reference, ReferenceError};
+use crate::pull::PullError;
+use crate::reference::Reference;
 use crate::remote::RegistryOptions;
 use crate::store::Store;
 
@@ -64,35 +79,16 @@ pub struct BuildOptions {
     pub registry: RegistryOptions,
     /// Executes RUN; without it RUN is an error.
     pub runner: Option<Arc<dyn RunStep>>,
-}
-
-/// One RUN instruction, ready to execute.
-#[derive(Clone, Debug)]
-pub struct RunRequest {
-    /// The layers so far.
-    pub lower: RootfsLayers,
-    /// What the command changes goes here and becomes the layer.
-    pub upper: PathBuf,
-    /// overlayfs's work directory, on the same file system.
-    pub work: PathBuf,
-    /// The command.
-    pub args: Vec<String>,
-    /// `KEY=VALUE`.
-    pub env: Vec<String>,
-    /// The working directory in the container.
-    pub cwd: String,
-    /// `USER` as written: name or number, maybe with a group; empty for root.
-    pub user: String,
-}
-
-/// Executes RUN.
-pub trait RunStep: Send + Sync {
-    /// Runs the command to its end, with the host's network, and returns its exit code. Output is handed over as it comes. Nothing but the
-    /// command's own changes remains in `upper`.
-    ///
-    /// # Errors
-    /// The command could not be started; the text says why.
-    fn run(&self, request: &RunRequest, output: &mut dyn FnMut(&[u8])) -> Result<i32, String>;
+    /// What the image is for; this machine if `None`. Another's commands run only where the kernel has an emulator for them.
+    pub platform: Option<TargetPlatform>,
+    /// Of a RUN that names none.
+    pub network: Network,
+    /// Whether `RUN --security=insecure` may be done.
+    pub allow_insecure: bool,
+    /// For `RUN --mount=type=secret` and for the credentials of ADD, by id.
+    pub secrets: BTreeMap<String, Secret>,
+    /// Sockets of SSH agents for `RUN --mount=type=ssh`, by id. ADD of a repository uses `default`.
+    pub ssh_agents: BTreeMap<String, PathBuf>,
 }
 
 /// Why a build failed.
@@ -133,8 +129,9 @@ pub(crate) struct Inputs {
     pub(crate) file: String,
     pub(crate) escape: char,
     pub(crate) plan: Plan,
-    /// Base images, by the name in the file.
-    pub(crate) images: BTreeMap<String, Image>,
+    /// All that the plan names.
+    pub(crate) images: BTreeMap<ImageName, BaseImage>,
+    pub(crate) lease: Lease,
     pub(crate) ignore: ignore::Ignore,
 }
 
@@ -148,72 +145,32 @@ pub async fn build(store: &Store, options: &BuildOptions, progress: Progress) ->
     let file = path.strip_prefix(&options.context).unwrap_or(&path).display().to_string();
     let at = |line, problem| BuildError::Line { file: file.clone(), line, problem };
     let parsed = parse::parse(&text).map_err(|error| at(error.line, chain(&error.problem)))?;
-    let plan = plan::plan(&parsed, &options.args, options.target.as_deref()).map_err(|error| at(error.line, chain(&error.problem)))?;
-    let mut images = BTreeMap::new();
-    for (name, line) in images_of(&plan, parsed.escape, &options.args) {
-        let image = base_image(store, &name, options, &progress).await;
-        let image = image.map_err(|error| match error {
-            BaseError::Reference(error) => at(line, format!("{name}: {error}")),
-            BaseError::Pull(source) => BuildError::Base { file: file.clone(), line, image: name.clone(), source },
+    let ignore = read_ignore(&path, &options.context)?;
+    let wanted =
+        Wanted { args: options.args.clone(), target: options.target.clone(), platform: options.platform.clone().unwrap_or_default() };
+    let lease = store.lease()?;
+    let bases = Bases { store, lease: &lease, registry: &options.registry, progress: &progress };
+    let (mut images, mut triggers) = (BTreeMap::new(), Triggers::new());
+    let plan = loop {
+        let plan = plan::plan(&parsed, &wanted, &triggers).map_err(|error| at(error.line, chain(&error.problem)))?;
+        let unknown = plan.images.iter().filter(|(name, _)| !images.contains_key(*name)).min_by_key(|(_, line)| **line);
+        let Some((name, &line)) = unknown else { break plan };
+        let image = bases.get(name).await.map_err(|error| match error {
+            BaseError::Pull(source) => BuildError::Base { file: file.clone(), line, image: name.name.clone(), source },
             BaseError::Store(source) => BuildError::Store(source),
+            error => at(line, format!("{}: {error}", name.name)),
         })?;
-        images.insert(name, image);
-    }
-    let inputs = Inputs { file, escape: parsed.escape, plan, images, ignore: read_ignore(&path, &options.context)? };
+        triggers.insert(name.clone(), image.triggers());
+        images.insert(name.clone(), image);
+    };
+    let inputs = Inputs { file, escape: parsed.escape, plan, images, lease, ignore };
     let (store, options) = (store.clone(), options.clone());
     tokio::task::spawn_blocking(move || execute::execute(&store, &options, &inputs, &progress)).await?
 }
 
-enum BaseError {
-    Reference(ReferenceError),
-    Pull(Box<PullError>),
-    Store(StoreError),
-}
-
-/// An image that is here, else one that is pulled.
-async fn base_image(store: &Store, name: &str, options: &BuildOptions, progress: &Progress) -> Result<Image, BaseError> {
-    let reference = Reference::parse(name).map_err(BaseError::Reference)?;
-    if let Some(image) = store.get(&reference).map_err(BaseError::Store)? {
-        return Ok(image);
-    }
-    pull(store, &reference, &options.registry, progress.clone()).await.map_err(|error| BaseError::Pull(Box::new(error)))
-}
-
-/// Images that needed stages stand on or copy from, with the line that names them first.
-fn images_of(plan: &Plan, escape: char, args: &BTreeMap<String, String>) -> Vec<(String, usize)> {
-    let mut seen = BTreeSet::new();
-    let mut images = Vec::new();
-    let mut add = |name: &str, line: usize| {
-        if seen.insert(name.to_owned()) {
-            images.push((name.to_owned(), line));
-        }
-    };
-    for number in &plan.needed {
-        let stage = &plan.stages[*number];
-        if let Base::Image(name) = &stage.base {
-            add(name, stage.from.line);
-        }
-        for instruction in &stage.instructions {
-            if let Kind::Copy(copy) = &instruction.kind
-                && let Some(from) = &copy.from
-                && plan::find(from, &plan.stages[..*number]).is_none()
-            {
-                let lookup = |key: &str| args.get(key).or_else(|| plan.global_args.get(key)).cloned();
-                add(&expand::expand(from, escape, &lookup).unwrap_or_else(|_unchanged| from.clone()), instruction.line);
-            }
-        }
-    }
-    images
-}
-
 fn containerfile(options: &BuildOptions) -> PathBuf {
-    match &options.file {
-        Some(path) => path.clone(),
-        None => {
-            let path = options.context.join("Containerfile");
-            if path.exists() { path } else { options.context.join("Dockerfile") }
-        }
-    }
+    let usual = || ["Containerfile", "Dockerfile", "dockerfile"].iter().map(|name| options.context.join(name)).find(|path| path.exists());
+    options.file.clone().or_else(usual).unwrap_or_else(|| options.context.join("Dockerfile"))
 }
 
 /// The text of a file, which may be a link to anything: a context can be another user's.

@@ -1,58 +1,56 @@
-//! An overlay mount that only one thread sees: it lives in a mount namespace of its own and goes with the thread, whatever happens.
+//! Mounts that only one thread sees: they live in a mount namespace of its own and go with the thread, whatever happens.
 
+use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use nix::mount::{MsFlags, mount};
+use nix::fcntl::{OFlag, open};
+use nix::mount::{MsFlags, mount, umount};
 use nix::sched::{CloneFlags, unshare};
+use nix::sys::stat::Mode;
 
 use crate::layers::RootfsLayers;
 
-/// What is mounted for a step.
-pub(crate) struct Views<'a> {
-    /// The image so far, writable: changes go to `upper`.
-    pub(crate) merged: &'a Path,
-    /// Another stage or image, read-only.
-    pub(crate) source: Option<&'a Path>,
-}
-
-/// Where a step's changes are collected: three directories side by side on one file system.
+/// Layers, and where changes to them are collected: three directories side by side on one file system.
 #[derive(Clone, Debug)]
 pub(crate) struct Workspace {
+    pub(crate) lower: RootfsLayers,
     pub(crate) upper: PathBuf,
     pub(crate) work: PathBuf,
     merged: PathBuf,
-    source: PathBuf,
 }
 
 impl Workspace {
-    pub(crate) fn create(base: &Path) -> io::Result<Self> {
-        let place = |name: &str| base.join(name);
-        let workspace = Self { upper: place("upper"), work: place("work"), merged: place("merged"), source: place("source") };
-        for directory in [&workspace.upper, &workspace.work, &workspace.merged, &workspace.source] {
-            std::fs::create_dir(directory)?;
+    pub(crate) fn create(base: &Path, lower: &RootfsLayers) -> io::Result<Self> {
+        let workspace = Self { lower: lower.clone(), upper: base.join("upper"), work: base.join("work"), merged: base.join("merged") };
+        for directory in [&workspace.upper, &workspace.work, &workspace.merged] {
+            fs::create_dir_all(directory)?;
+        }
+        // The root directory of an overlay looks as its upper directory does.
+        if let Some(top) = lower.lowerdirs().first() {
+            let meta = fs::metadata(top)?;
+            std::os::unix::fs::chown(&workspace.upper, Some(meta.uid()), Some(meta.gid()))?;
+            fs::set_permissions(&workspace.upper, meta.permissions())?;
         }
         Ok(workspace)
     }
+
+    /// Runs `work` in the mounted tree.
+    pub(crate) fn enter<T: Send>(&self, work: impl FnOnce(&Path) -> T + Send) -> io::Result<T> {
+        isolated(|namespace| Ok(work(namespace.mount(self)?)))?
+    }
 }
 
-/// Runs `work` on a thread of its own with the layers mounted.
-pub(crate) fn with_mounts<T: Send>(
-    lower: &RootfsLayers,
-    source: Option<&RootfsLayers>,
-    workspace: &Workspace,
-    work: impl FnOnce(Views<'_>) -> T + Send,
-) -> io::Result<T> {
+/// Proof that this thread's mounts, working directory and umask are its own.
+pub(crate) struct Namespace(std::marker::PhantomData<*const ()>);
+
+/// Runs `work` on a thread with a mount namespace of its own.
+pub(crate) fn isolated<T: Send>(work: impl FnOnce(&Namespace) -> T + Send) -> io::Result<T> {
     let body = || {
-        // After this, mounts and the working directory are the thread's own.
         unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS)?;
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
-        let upper = format!(",upperdir={},workdir={}", workspace.upper.display(), workspace.work.display());
-        mount_overlay(lower, &upper, MsFlags::empty(), &workspace.merged)?;
-        if let Some(source) = source {
-            mount_overlay(source, "", MsFlags::MS_RDONLY, &workspace.source)?;
-        }
-        Ok(work(Views { merged: &workspace.merged, source: source.map(|_| workspace.source.as_path()) }))
+        Ok(work(&Namespace(std::marker::PhantomData)))
     };
     std::thread::scope(|scope| match scope.spawn(body).join() {
         Ok(outcome) => outcome,
@@ -60,15 +58,30 @@ pub(crate) fn with_mounts<T: Send>(
     })
 }
 
-/// Layers are named relative to their directory, because the kernel reads one page of options.
-fn mount_overlay(layers: &RootfsLayers, upper: &str, flags: MsFlags, target: &Path) -> io::Result<()> {
-    nix::unistd::chdir(&layers.base)?;
-    let mut lower = layers.ids.clone();
-    if upper.is_empty() && lower.len() == 1 {
-        // overlayfs wants two layers where nothing is writable.
-        lower.push("empty".to_owned());
+impl Namespace {
+    /// Mounts a workspace, which can be done once, and returns its tree.
+    pub(crate) fn mount<'a>(&self, workspace: &'a Workspace) -> io::Result<&'a Path> {
+        let Workspace { lower, upper, work, merged } = workspace;
+        // With these options an upper directory is a plain difference: no renamed directories, no content left below. It is read and then
+        // removed, so it need not reach the disk.
+        let plain = "redirect_dir=off,metacopy=off,index=off,volatile";
+        let options = format!("lowerdir={},upperdir={},workdir={},{plain}", lower.ids.join(":"), upper.display(), work.display());
+        // Layers are named relative to their directory, because the kernel reads one page of options.
+        let before = open(".", OFlag::O_PATH | OFlag::O_CLOEXEC, Mode::empty())?;
+        nix::unistd::chdir(&lower.base)?;
+        mount(Some("overlay"), merged, Some("overlay"), MsFlags::empty(), Some(options.as_str()))?;
+        nix::unistd::fchdir(before)?;
+        Ok(merged)
     }
-    // Without these options an upper directory is a plain difference: no renamed directories, no content left below.
-    let options = format!("lowerdir={}{upper},redirect_dir=off,metacopy=off,index=off", lower.join(":"));
-    Ok(mount(Some("overlay"), target, Some("overlay"), flags, Some(options.as_str()))?)
+
+    /// After this, its upper directory may be a layer of another overlay.
+    pub(crate) fn unmount(&self, workspace: &Workspace) -> io::Result<()> {
+        Ok(umount(&workspace.merged)?)
+    }
+
+    /// Makes a directory whose content is in memory only.
+    pub(crate) fn memory(&self, path: &Path) -> io::Result<()> {
+        fs::create_dir(path)?;
+        Ok(mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("mode=0700"))?)
+    }
 }

@@ -1,12 +1,34 @@
-//! Which stages a build needs, in which order. Pure.
+//! Which stages and images a build needs, in which order. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::expand::{ExpandError, expand};
-use super::parse::{Containerfile, Instruction, Kind};
+use super::instruction::{Containerfile, Field, Instruction, Kind, Setting};
+use super::mount::boolean;
+use super::parse::{InstructionError, trigger};
+use super::platform::{PlatformError, TargetPlatform};
 use super::state::{StateError, check_variable};
 use crate::CONFIG_BYTES_MAX;
-use crate::platform::Platform;
+
+/// What the user asks for.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Wanted {
+    pub(crate) args: BTreeMap<String, String>,
+    /// A stage's name or number; the last stage if `None`.
+    pub(crate) target: Option<String>,
+    pub(crate) platform: TargetPlatform,
+}
+
+/// The ONBUILD instructions of the images that are known so far. They may name further stages and images, so a plan is made again until it
+/// needs no image that is not known.
+pub(crate) type Triggers = BTreeMap<ImageName, Vec<String>>;
+
+/// An image as the file names it.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ImageName {
+    pub(crate) name: String,
+    pub(crate) platform: TargetPlatform,
+}
 
 /// One stage: from a FROM to the next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,16 +37,20 @@ pub(crate) struct Stage {
     /// The FROM itself, substituted, with its line.
     pub(crate) from: Instruction,
     pub(crate) name: Option<String>,
+    pub(crate) reset: Vec<Field>,
+    /// If it is needed, the triggers of its base come first.
     pub(crate) instructions: Vec<Instruction>,
+    /// What each `from` of its instructions means, if it is needed.
+    pub(crate) reads: BTreeMap<String, Base>,
 }
 
-/// What a stage stands on.
+/// What a stage stands on, or reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Base {
     Scratch,
     /// An earlier stage.
     Stage(usize),
-    Image(String),
+    Image(ImageName),
 }
 
 /// What is to be done.
@@ -33,6 +59,8 @@ pub(crate) struct Plan {
     pub(crate) stages: Vec<Stage>,
     /// Indices of the stages that the target needs, in order; the last is the target.
     pub(crate) needed: Vec<usize>,
+    /// The images that those need, each with the first line that names it.
+    pub(crate) images: BTreeMap<ImageName, usize>,
     /// Arguments before the first FROM, with the values given; a stage sees those it names.
     pub(crate) global_args: BTreeMap<String, String>,
 }
@@ -51,125 +79,164 @@ pub(crate) enum StageError {
     Expand(#[from] ExpandError),
     #[error(transparent)]
     Argument(#[from] StateError),
+    #[error(transparent)]
+    Platform(#[from] PlatformError),
     #[error("the arguments have more than {} MiB", CONFIG_BYTES_MAX >> 20)]
     ArgumentsTooLarge,
     #[error("base name should not be blank")]
     BlankBase,
-    #[error("cannot build for {wanted} here: commands run on {ours} only")]
-    ForeignPlatform { wanted: String, ours: String },
     #[error("target stage {name:?} could not be found")]
     UnknownTarget { name: String },
+    #[error("cannot read from stage {name:?}: it needs to be defined before the current stage")]
+    LaterStage { name: String },
+    #[error("ONBUILD {text:?} of the base")]
+    Trigger { text: String, source: InstructionError },
 }
 
-/// Splits a file into stages and finds those that `target` (a name or number; the last stage if `None`) needs.
-pub(crate) fn plan(file: &Containerfile, args: &BTreeMap<String, String>, target: Option<&str>) -> Result<Plan, PlanError> {
-    let mut global_args = platform_args();
+/// Splits a file into stages and finds what the target needs.
+pub(crate) fn plan(file: &Containerfile, wanted: &Wanted, triggers: &Triggers) -> Result<Plan, PlanError> {
+    let global_args = global_args(file, wanted)?;
     let mut stages: Vec<Stage> = Vec::new();
-    let mut args_bytes = 0;
     for instruction in &file.instructions {
-        let mistake = |problem: StageError| PlanError { line: instruction.line, problem };
-        let current = stages.last_mut();
-        match (&instruction.kind, current) {
-            (Kind::From { image, platform, name }, _) => {
-                let lookup = |key: &str| global_args.get(key).cloned();
-                let image = expand(image, file.escape, &lookup).map_err(|error| mistake(error.into()))?;
-                if image.is_empty() {
-                    return Err(mistake(StageError::BlankBase));
-                }
-                if let Some(platform) = platform {
-                    let wanted = expand(platform, file.escape, &lookup).map_err(|error| mistake(error.into()))?;
-                    let ours = Platform::of_this_machine().to_string();
-                    if wanted != ours {
-                        return Err(mistake(StageError::ForeignPlatform { wanted, ours }));
-                    }
-                }
-                let base = base(&image, &stages);
-                let mut from = instruction.clone();
-                from.text = format!("FROM {image}{}", name.as_ref().map(|name| format!(" AS {name}")).unwrap_or_default());
-                stages.push(Stage { base, from, name: name.clone(), instructions: Vec::new() });
-            }
-            (_, Some(stage)) => stage.instructions.push(instruction.clone()),
-            (Kind::Arg(pairs), None) => {
-                for (key, default) in pairs {
-                    let lookup = |key: &str| global_args.get(key).cloned();
-                    let default = default
-                        .as_ref()
-                        .map(|default| expand(default, file.escape, &lookup))
-                        .transpose()
-                        .map_err(|error| mistake(error.into()))?;
-                    if let Some(value) = args.get(key).cloned().or(default) {
-                        check_variable(key, &value).map_err(|error| mistake(error.into()))?;
-                        args_bytes += value.len();
-                        if args_bytes as u64 > CONFIG_BYTES_MAX {
-                            return Err(mistake(StageError::ArgumentsTooLarge));
-                        }
-                        global_args.insert(key.clone(), value);
-                    }
-                }
-            }
-            // The parser refuses anything else before the first FROM.
-            (_, None) => {}
-        }
+        let Kind::From { image, platform, name, reset } = &instruction.kind else {
+            stages.last_mut().into_iter().for_each(|stage| stage.instructions.push(instruction.clone()));
+            continue;
+        };
+        let stage = || {
+            let word = |text: &str| expand(text, file.escape, &|key| global_args.get(key).cloned());
+            let image = Some(word(image)?).filter(|image| !image.is_empty()).ok_or(StageError::BlankBase)?;
+            let platform = match platform {
+                Some(platform) => word(platform)?.parse()?,
+                None => wanted.platform.clone(),
+            };
+            let text = format!("FROM {image}{}", name.as_ref().map(|name| format!(" AS {name}")).unwrap_or_default());
+            Ok(Stage {
+                base: base(named(&image, &stages), image, platform),
+                from: Instruction { text, ..instruction.clone() },
+                name: name.clone(),
+                reset: reset.clone(),
+                instructions: Vec::new(),
+                reads: BTreeMap::new(),
+            })
+        };
+        let stage = stage().map_err(|problem| PlanError { line: instruction.line, problem })?;
+        stages.push(stage);
     }
-    let last = stages.len().saturating_sub(1);
-    let target = match target {
-        None => last,
+    let target = match &wanted.target {
+        None => stages.len().saturating_sub(1),
         Some(name) => {
-            find(name, &stages).ok_or_else(|| PlanError { line: 1, problem: StageError::UnknownTarget { name: name.to_owned() } })?
+            find(name, &stages).ok_or_else(|| PlanError { line: 1, problem: StageError::UnknownTarget { name: name.clone() } })?
         }
     };
-    let needed = needed(&stages, target);
-    Ok(Plan { stages, needed, global_args })
+    let mut plan = Plan { stages, needed: Vec::new(), images: BTreeMap::new(), global_args };
+    // A stage reads only earlier ones, so one pass from the target upwards finds all.
+    let mut open = BTreeSet::from([target]);
+    while let Some(number) = open.pop_last() {
+        plan.needed.insert(0, number);
+        plan.add_triggers(number, wanted, triggers, file.escape)?;
+        for (base, line) in plan.resolve_reads(number, wanted, file.escape)? {
+            match base {
+                Base::Scratch => {}
+                Base::Stage(earlier) => drop(open.insert(earlier)),
+                Base::Image(name) => drop(plan.images.entry(name).and_modify(|first| *first = line.min(*first)).or_insert(line)),
+            }
+        }
+    }
+    Ok(plan)
+}
+
+impl Plan {
+    fn add_triggers(&mut self, number: usize, wanted: &Wanted, triggers: &Triggers, escape: char) -> Result<(), PlanError> {
+        let stage = &self.stages[number];
+        let switch = "BUILDKIT_DISABLE_ONBUILD";
+        let disabled = wanted.args.get(switch).or(self.global_args.get(switch)).and_then(|value| boolean(value)) == Some(true);
+        let texts: Vec<&String> = match &stage.base {
+            _ if disabled || stage.reset.contains(&"OnBuild") => Vec::new(),
+            Base::Scratch => Vec::new(),
+            Base::Image(name) => triggers.get(name).into_iter().flatten().collect(),
+            Base::Stage(base) => (self.stages[*base].instructions.iter())
+                .filter_map(|instruction| if let Kind::Set(Setting::Onbuild(text)) = &instruction.kind { Some(text) } else { None })
+                .collect(),
+        };
+        let line = stage.from.line;
+        let read = |text: &String| {
+            trigger(text, line, escape).map_err(|source| PlanError { line, problem: StageError::Trigger { text: text.clone(), source } })
+        };
+        let first: Vec<Instruction> = texts.into_iter().map(read).collect::<Result<_, _>>()?;
+        self.stages[number].instructions.splice(0..0, first);
+        Ok(())
+    }
+
+    /// Notes what a stage's instructions read. Returns that and its base, with their lines.
+    fn resolve_reads(&mut self, number: usize, wanted: &Wanted, escape: char) -> Result<Vec<(Base, usize)>, PlanError> {
+        let stage = &self.stages[number];
+        let mut found = vec![(stage.base.clone(), stage.from.line)];
+        let mut reads = BTreeMap::new();
+        for instruction in &stage.instructions {
+            let mistake = |problem| PlanError { line: instruction.line, problem };
+            for written in instruction.kind.reads().into_iter().filter(|written| !written.is_empty()) {
+                let lookup = |key: &str| wanted.args.get(key).or(self.global_args.get(key)).cloned();
+                let name = expand(written, escape, &lookup).map_err(|error| mistake(error.into()))?;
+                let earlier = find(&name, &self.stages[..number]);
+                if earlier.is_none() && (find(&name, &self.stages).is_some() || name.parse::<usize>().is_ok()) {
+                    return Err(mistake(StageError::LaterStage { name }));
+                }
+                let base = base(earlier, name, wanted.platform.clone());
+                reads.insert(written.to_owned(), base.clone());
+                found.push((base, instruction.line));
+            }
+        }
+        self.stages[number].reads = reads;
+        Ok(found)
+    }
+}
+
+/// The arguments that every build has, and those before the first FROM.
+fn global_args(file: &Containerfile, wanted: &Wanted) -> Result<BTreeMap<String, String>, PlanError> {
+    let last = file.instructions.iter().rev().find_map(|line| if let Kind::From { name, .. } = &line.kind { Some(name) } else { None });
+    let target = wanted.target.clone().or_else(|| last?.clone()).unwrap_or_else(|| "default".to_owned());
+    let machine = TargetPlatform::default();
+    let automatic = machine.args("BUILD").chain(wanted.platform.args("TARGET")).chain([("TARGETSTAGE".to_owned(), target)]);
+    let mut args: BTreeMap<_, _> = automatic.map(|(key, value)| (key.clone(), wanted.args.get(&key).cloned().unwrap_or(value))).collect();
+    let mut bytes = 0;
+    for instruction in &file.instructions {
+        let Kind::Set(Setting::Arg(pairs)) = &instruction.kind else { break };
+        let mistake = |problem: StageError| PlanError { line: instruction.line, problem };
+        for (key, default) in pairs {
+            let value = match (wanted.args.get(key), default) {
+                (Some(given), _) => given.clone(),
+                (None, Some(default)) => {
+                    expand(default, file.escape, &|key| args.get(key).cloned()).map_err(|error| mistake(error.into()))?
+                }
+                (None, None) => continue,
+            };
+            check_variable(key, &value).map_err(|error| mistake(error.into()))?;
+            bytes += value.len();
+            if bytes as u64 > CONFIG_BYTES_MAX {
+                return Err(mistake(StageError::ArgumentsTooLarge));
+            }
+            args.insert(key.clone(), value);
+        }
+    }
+    Ok(args)
 }
 
 /// The stage of this name or number among those given.
-pub(crate) fn find(name: &str, stages: &[Stage]) -> Option<usize> {
-    let lower = name.to_ascii_lowercase();
-    // A later stage of the same name hides the earlier one.
-    let by_name = stages.iter().rposition(|stage| stage.name.as_deref() == Some(&lower));
-    by_name.or_else(|| name.parse().ok().filter(|number| *number < stages.len()))
+fn find(name: &str, stages: &[Stage]) -> Option<usize> {
+    named(name, stages).or_else(|| name.parse().ok().filter(|number| *number < stages.len()))
 }
 
-fn base(image: &str, earlier: &[Stage]) -> Base {
-    match earlier.iter().rposition(|stage| stage.name.as_deref() == Some(&image.to_ascii_lowercase())) {
-        _ if image == "scratch" => Base::Scratch,
+/// A later stage of the same name hides the earlier one.
+fn named(name: &str, stages: &[Stage]) -> Option<usize> {
+    stages.iter().rposition(|stage| stage.name.as_deref().is_some_and(|own| own.eq_ignore_ascii_case(name)))
+}
+
+fn base(stage: Option<usize>, name: String, platform: TargetPlatform) -> Base {
+    match stage {
         Some(number) => Base::Stage(number),
-        None => Base::Image(image.to_owned()),
+        None if name == "scratch" => Base::Scratch,
+        None => Base::Image(ImageName { name, platform }),
     }
-}
-
-fn needed(stages: &[Stage], target: usize) -> Vec<usize> {
-    let mut wanted = BTreeSet::new();
-    let mut open = vec![target];
-    while let Some(number) = open.pop() {
-        if !wanted.insert(number) {
-            continue;
-        }
-        let Some(stage) = stages.get(number) else { continue };
-        if let Base::Stage(base) = stage.base {
-            open.push(base);
-        }
-        for instruction in &stage.instructions {
-            if let Kind::Copy(copy) = &instruction.kind
-                && let Some(from) = copy.from.as_deref().and_then(|from| find(from, &stages[..number]))
-            {
-                open.push(from);
-            }
-        }
-    }
-    wanted.into_iter().collect()
-}
-
-fn platform_args() -> BTreeMap<String, String> {
-    let platform = Platform::of_this_machine();
-    let mut args = BTreeMap::new();
-    for prefix in ["TARGET", "BUILD"] {
-        args.insert(format!("{prefix}PLATFORM"), platform.to_string());
-        args.insert(format!("{prefix}OS"), platform.os.clone());
-        args.insert(format!("{prefix}ARCH"), platform.architecture.clone());
-        args.insert(format!("{prefix}VARIANT"), String::new());
-    }
-    args
 }
 
 #[cfg(test)]
@@ -179,7 +246,11 @@ mod tests {
 
     fn check(text: &str, args: &[(&str, &str)], target: Option<&str>) -> Result<Plan, PlanError> {
         let args = args.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
-        plan(&parse(text).unwrap(), &args, target)
+        plan(&parse(text).unwrap(), &Wanted { args, target: target.map(str::to_owned), ..Wanted::default() }, &Triggers::new())
+    }
+
+    fn image(name: &str) -> ImageName {
+        ImageName { name: name.to_owned(), platform: TargetPlatform::default() }
     }
 
     const FILE: &str = "ARG V=1\nARG FULL=k.io/a:$V\nFROM $FULL AS base\nRUN x\nFROM scratch AS unused\nFROM base\nCOPY --from=0 a b\nFROM scratch as last\nCOPY --from=2 a b\nCOPY --from=k.io/other:1 a b\n";
@@ -188,7 +259,7 @@ mod tests {
     fn only_needed_stages_are_built() {
         let plan = check(FILE, &[], None).unwrap();
         assert_eq!(plan.needed, [0, 2, 3]);
-        assert_eq!(plan.stages[0].base, Base::Image("k.io/a:1".into()));
+        assert_eq!(plan.images, BTreeMap::from([(image("k.io/a:1"), 3), (image("k.io/other:1"), 10)]));
         assert_eq!(plan.stages[2].base, Base::Stage(0));
         assert_eq!(plan.stages[0].from.text, "FROM k.io/a:1 AS base");
         assert_eq!(check(FILE, &[], Some("BASE")).unwrap().needed, [0]);
@@ -196,14 +267,22 @@ mod tests {
     }
 
     #[test]
+    fn triggers_and_mounts_need_stages_and_images_too() {
+        let file = parse("FROM scratch AS a\nFROM scratch AS b\nFROM base\n").unwrap();
+        let triggers = Triggers::from([(image("base"), vec!["RUN --mount=from=b,dst=/b --mount=from=tools,dst=/t x".to_owned()])]);
+        let plan = plan(&file, &Wanted::default(), &triggers).unwrap();
+        assert_eq!((plan.needed, plan.images), (vec![1, 2], BTreeMap::from([(image("base"), 3), (image("tools"), 3)])));
+    }
+
+    #[test]
     fn arguments_choose_the_base() {
-        assert_eq!(check(FILE, &[("V", "7")], None).unwrap().stages[0].base, Base::Image("k.io/a:7".into()));
+        assert_eq!(check(FILE, &[("V", "7")], None).unwrap().stages[0].base, Base::Image(image("k.io/a:7")));
         let doubled: String = (1..30).map(|n| format!("ARG A{n}=$A{0}$A{0}\n", n - 1)).collect();
         let error = check(&format!("ARG A0=x\n{doubled}FROM a"), &[], None).unwrap_err();
         assert_eq!((error.line, error.problem.to_string().contains("Linux hands no more")), (18, true), "{error:?}");
         assert!(check("FROM $NONE", &[], None).unwrap_err().problem.to_string().contains("should not be blank"));
         assert!(check("FROM --platform=plan9/mips a", &[], None).unwrap_err().problem.to_string().contains("plan9/mips"));
-        assert!(check("FROM --platform=$BUILDPLATFORM a", &[], None).is_ok());
+        assert_eq!(check("FROM --platform=$BUILDPLATFORM a", &[], None).unwrap().stages[0].base, Base::Image(image("a")));
         assert_eq!(check(FILE, &[], Some("none")).unwrap_err().problem.to_string(), "target stage \"none\" could not be found");
     }
 }

@@ -1,4 +1,4 @@
-//! RUN: the command in a container of our own runtime, with the host's network.
+//! RUN: the command in a container of our own runtime.
 
 use std::fs::{self, File};
 use std::io::{Read, Seek, SeekFrom};
@@ -6,11 +6,48 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use trierarch_runtime::spec::{Mount, NetworkMode, RootfsSpec};
+use trierarch_runtime::spec::{Mount, NetworkMode, RootfsSpec, Seccomp};
 use trierarch_runtime::{ContainerSpec, Runtime, SandboxSpec, users};
 
-use super::{RunRequest, RunStep};
+use super::instruction::Network;
+use super::secret::Secret;
 use crate::error::chain;
+use crate::layers::RootfsLayers;
+
+/// One RUN instruction, ready to execute.
+#[derive(Clone, Debug)]
+pub struct RunRequest {
+    /// The layers so far, and on top of them one with every mount point that they lack.
+    pub lower: RootfsLayers,
+    /// What the command changes goes here and becomes the layer.
+    pub upper: PathBuf,
+    /// overlayfs's work directory, on the same file system.
+    pub work: PathBuf,
+    /// The command.
+    pub args: Vec<String>,
+    /// `KEY=VALUE`.
+    pub env: Vec<String>,
+    /// More of those, in UTF-8, which must not be written anywhere.
+    pub secret_env: Vec<Secret>,
+    /// The working directory in the container.
+    pub cwd: String,
+    /// `USER` as written: name or number, maybe with a group; empty for root.
+    pub user: String,
+    /// Besides `/proc`, `/dev` and `/sys`. Their sources are there in the mount namespace of the calling thread only.
+    pub mounts: Vec<Mount>,
+    pub network: Network,
+    /// With all capabilities and devices, and without a filter of system calls.
+    pub privileged: bool,
+}
+
+/// Executes RUN.
+pub trait RunStep: Send + Sync {
+    /// Runs the command to its end and returns its exit code. Output is handed over as it comes.
+    ///
+    /// # Errors
+    /// The command could not be started; the text says why.
+    fn run(&self, request: &RunRequest, output: &mut dyn FnMut(&[u8])) -> Result<i32, String>;
+}
 
 /// Executes RUN by a container runtime.
 pub struct RuntimeRunner {
@@ -21,10 +58,6 @@ pub struct RuntimeRunner {
 
 /// How long output may wait to be shown.
 const POLL: Duration = Duration::from_millis(100);
-/// Files of the host that a command with the host's network needs.
-const HOST_FILES: &[&str] = &["etc/resolv.conf", "etc/hosts"];
-/// Where the runtime mounts something.
-const MOUNT_POINTS: &[&str] = &["etc/resolv.conf", "etc/hosts", "etc", "proc", "dev", "sys"];
 
 impl RuntimeRunner {
     /// A runner with this runtime; `directory` receives the output until it is passed on.
@@ -34,22 +67,29 @@ impl RuntimeRunner {
 
     fn run_in(&self, sandbox: &str, logs: &Path, request: &RunRequest, output: &mut dyn FnMut(&[u8])) -> trierarch_runtime::Result<i32> {
         let rootfs = RootfsSpec::overlay(request.lower.lowerdirs(), &request.upper, &request.work);
-        let user = users::resolve(&rootfs, &request.user)?.user;
+        let mut user = users::resolve(&rootfs, &request.user)?.user;
+        // as in other runtimes: a set-group-ID program must not take the user out of a group that denies something
+        if !user.additional_gids.contains(&user.gid) {
+            user.additional_gids.push(user.gid);
+        }
+        // Its shim is a child of this thread, and so sees the sources of the mounts.
         self.runtime.create_sandbox(SandboxSpec {
             id: sandbox.to_owned(),
-            network: NetworkMode::Host,
+            network: if request.network == Network::Host { NetworkMode::Host } else { NetworkMode::New },
             log_dir: logs.to_owned(),
             ..SandboxSpec::default()
         })?;
-        let host_files = HOST_FILES.iter().map(|file| Path::new("/").join(file)).filter(|path| path.exists());
         self.runtime.create_container(
             sandbox,
             ContainerSpec {
                 id: format!("{sandbox}-run"),
                 rootfs,
-                mounts: host_files.map(|path| Mount::bind_read_only(&path, &path)).collect(),
+                mounts: request.mounts.clone(),
                 args: request.args.clone(),
                 env: request.env.clone(),
+                secret_env: request.secret_env.iter().map(|entry| String::from_utf8_lossy(entry.reveal()).into_owned()).collect(),
+                privileged: request.privileged,
+                seccomp: Seccomp::RuntimeDefault,
                 cwd: request.cwd.clone(),
                 user,
                 log_path: "output".into(),
@@ -74,13 +114,10 @@ impl RunStep for RuntimeRunner {
         fs::create_dir_all(&self.directory).map_err(|error| format!("create {}: {error}", self.directory.display()))?;
         let logs = tempfile::Builder::new().prefix("build-").tempdir_in(&self.directory).map_err(|error| error.to_string())?;
         let sandbox = logs.path().file_name().unwrap_or_default().to_string_lossy().into_owned();
-        let mount_points: Vec<&str> =
-            MOUNT_POINTS.iter().copied().filter(|point| !exists_below(&request.lower.lowerdirs(), point)).collect();
         let outcome = self.run_in(&sandbox, logs.path(), request, output).map_err(|error| chain(&error));
         if let Err(error) = self.runtime.remove_sandbox(&sandbox) {
             tracing::warn!(error = chain(&error), "Could not remove a build's container");
         }
-        remove_mount_points(&request.upper, &request.lower.lowerdirs(), &mount_points);
         outcome
     }
 }
@@ -112,38 +149,6 @@ impl Log {
             text.extend_from_slice(if tag.starts_with(b"P") { content.strip_suffix(b"\n").unwrap_or(content) } else { content });
         }
         output(&text);
-    }
-}
-
-/// Whether the layers hold this path; a whiteout in an upper one hides it.
-fn exists_below(lower: &[PathBuf], path: &str) -> bool {
-    use std::os::unix::fs::{FileTypeExt, MetadataExt};
-    let found = lower.iter().find_map(|layer| fs::symlink_metadata(layer.join(path)).ok());
-    found.is_some_and(|meta| !(meta.file_type().is_char_device() && meta.rdev() == 0))
-}
-
-/// Empty files and directories that were made only to mount something there are no part of the layer.
-fn remove_mount_points(upper: &Path, lower: &[PathBuf], made: &[&str]) {
-    use std::os::unix::fs::MetadataExt;
-    for point in made {
-        let path = upper.join(point);
-        let Ok(meta) = fs::symlink_metadata(&path) else { continue };
-        // What has content was put there by the command; a directory that is not empty stays by itself.
-        let _not_empty = match meta.is_dir() {
-            true => fs::remove_dir(&path),
-            false if meta.len() == 0 => fs::remove_file(&path),
-            false => Ok(()),
-        };
-    }
-    // Copied up for the mount points in it, and unchanged.
-    let path = upper.join("etc");
-    if let (Ok(now), Some(before)) =
-        (fs::symlink_metadata(&path), lower.iter().find_map(|layer| fs::symlink_metadata(layer.join("etc")).ok()))
-        && now.is_dir()
-        && before.is_dir()
-        && (now.mode(), now.uid(), now.gid()) == (before.mode(), before.uid(), before.gid())
-    {
-        let _not_empty = fs::remove_dir(&path);
     }
 }
 

@@ -11,6 +11,7 @@
 //! used/HEX             its time is when the manifest was last used
 //! uploads/             the registry's unfinished uploads
 //! build/               the build cache
+//! build-mounts/        directories that builds keep between their runs (`RUN --mount=type=cache`)
 //! claims/              names that were set and taken away here, for the cluster to hear of; only where one has its masters
 //! agreed               how far this store shows what those masters have agreed on
 //! lock                 held shared for a moment to add a reference, exclusively to collect garbage

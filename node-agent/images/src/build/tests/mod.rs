@@ -1,3 +1,11 @@
+//! Whole builds. They need root.
+
+mod buildkit;
+mod mounts;
+mod remote;
+mod servers;
+
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
 
@@ -15,7 +23,12 @@ struct World {
     store: Store,
     options: BuildOptions,
     events: Arc<Mutex<Vec<Event>>>,
+    runtime: Option<Purged>,
 }
+
+const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// Makes the stage `box`, in which commands can run.
+const BOX: &str = "FROM scratch AS box\nCOPY box /\nRUN [\"/bin/busybox\", \"--install\", \"-s\", \"/bin\"]\n";
 
 impl World {
     fn new(containerfile: &str, files: &[(&str, &[u8])]) -> Self {
@@ -31,7 +44,7 @@ impl World {
             tags: vec![Reference::parse("built:1").unwrap()],
             ..BuildOptions::default()
         };
-        let world = Self { context, _directory: directory, store, options, events: Arc::default() };
+        let world = Self { context, _directory: directory, store, options, events: Arc::default(), runtime: None };
         world.write("Containerfile", containerfile.as_bytes());
         for (name, content) in files {
             world.write(name, content);
@@ -39,10 +52,40 @@ impl World {
         world
     }
 
+    /// RUN is done in real containers, and the context has what [`BOX`] needs: `/bin/busybox` of the Debian package busybox-static.
+    fn with_runtime(mut self) -> Self {
+        self.write("box/etc/passwd", b"root:x:0:0::/root:/bin/sh\nweb:x:101:102::/home/web:/bin/sh\n");
+        self.write("box/etc/group", b"root:x:0:\nweb:x:102:\nstaff:x:50:web\n");
+        self.write("box/bin/busybox", &fs::read("/bin/busybox").expect("busybox is there; install the Debian package busybox-static"));
+        self.chmod("box/bin/busybox", 0o755);
+        let state = tempfile::Builder::new().prefix("tritest-runtime-").tempdir().unwrap();
+        let config = trierarch_runtime::RuntimeConfig {
+            root_dir: state.path().join("state"),
+            cgroup_parent: state.path().file_name().unwrap().to_string_lossy().into_owned(),
+            sys: trierarch_runtime::sys::linux(),
+        };
+        let runtime = Arc::new(trierarch_runtime::Runtime::new(config).unwrap());
+        self.options.runner = Some(Arc::new(RuntimeRunner::new(Arc::clone(&runtime), state.path().join("logs"))));
+        Self { runtime: Some(Purged(runtime, state)), ..self }
+    }
+
+    fn chmod(&self, name: &str, mode: u32) {
+        fs::set_permissions(self.context.path().join(name), std::os::unix::fs::PermissionsExt::from_mode(mode)).unwrap();
+    }
+
+    /// What the commands of the last build have printed.
+    fn output(&self) -> String {
+        let events = self.events.lock();
+        events.iter().map(|event| if let Event::Output { bytes } = event { String::from_utf8_lossy(bytes) } else { "".into() }).collect()
+    }
+
     fn write(&self, name: &str, content: &[u8]) {
         let path = self.context.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, content).unwrap();
+        // whatever the umask
+        self.chmod(name, 0o644);
+        Path::new(name).ancestors().skip(1).for_each(|directory| self.chmod(directory.to_str().unwrap(), 0o755));
     }
 
     async fn build(&self) -> Result<Image, BuildError> {
@@ -69,7 +112,7 @@ impl World {
     fn see<T: Send>(&self, image: &Image, look: impl FnOnce(&Path) -> T + Send) -> T {
         let lower = self.store.prepare(image).unwrap();
         let directory = tempfile::tempdir_in(self.store.root()).unwrap();
-        overlay::with_mounts(&lower, None, &overlay::Workspace::create(directory.path()).unwrap(), |views| look(views.merged)).unwrap()
+        overlay::Workspace::create(directory.path(), &lower).unwrap().enter(look).unwrap()
     }
 
     fn config(&self, image: &Image) -> Value {
@@ -89,7 +132,7 @@ async fn a_root_file_system_becomes_an_image() {
     ]);
     let world = World::new(
         "FROM scratch\nADD rootfs.tar.gz /\nCOPY --chown=web --chmod=750 app.sh /srv/bin/\nCOPY lib.so /lib/\nENV GREETING=\"hello world\" HOME=/srv\n\
-         WORKDIR $HOME/data\nUSER web\nEXPOSE 80\nLABEL a=\"b c\"\nENTRYPOINT [\"/srv/bin/app.sh\"]\nCMD [\"--go\"]\nHEALTHCHECK NONE\n",
+         WORKDIR $HOME/data\nUSER web\nEXPOSE 80\nLABEL a=\"b c\"\nENTRYPOINT [\"/srv/bin/app.sh\"]\nCMD [\"--go\"]\nHEALTHCHECK CMD true\n",
         &[("rootfs.tar.gz", &gzip(&rootfs)), ("app.sh", b"#!/bin/sh"), ("lib.so", b"so")],
     );
     let image = world.build().await.unwrap();
@@ -106,7 +149,7 @@ async fn a_root_file_system_becomes_an_image() {
     assert_eq!(
         config["config"],
         json!({
-            "Env": ["GREETING=hello world", "HOME=/srv"], "WorkingDir": "/srv/data", "User": "web", "ExposedPorts": { "80/tcp": {} },
+            "Healthcheck": { "Test": ["CMD-SHELL", "true"] }, "Env": [PATH, "GREETING=hello world", "HOME=/srv"], "WorkingDir": "/srv/data", "User": "web", "ExposedPorts": { "80/tcp": {} },
             "Labels": { "a": "b c" }, "Entrypoint": ["/srv/bin/app.sh"], "Cmd": ["--go"],
         })
     );
@@ -226,7 +269,7 @@ async fn problems_name_file_and_line() {
         assert!(error.starts_with(expected), "{containerfile}: {error}");
         assert!(world.store.names().unwrap().is_empty());
         let left = crate::lease::file_names(&world.store.path("layers")).unwrap();
-        assert!(left.iter().all(|name| !world.store.path("layers").join(name).join("upper").exists()), "{left:?}");
+        assert!(left.iter().all(|name| !world.store.path("layers").join(name).join("step").exists()), "{left:?}");
     }
     let world = World::new("FROM localhost:1/none:1\n", &[]);
     assert!(world.error().await.starts_with("Containerfile:1: localhost:1/none:1: failed to pull"), "{}", world.error().await);
@@ -251,7 +294,7 @@ async fn heredocs_and_inherited_settings_work() {
 }
 
 /// Leaves nothing of a test's runtime on the machine, also when the test fails.
-struct Purged(Arc<trierarch_runtime::Runtime>);
+struct Purged(Arc<trierarch_runtime::Runtime>, tempfile::TempDir);
 
 impl Drop for Purged {
     fn drop(&mut self) {
@@ -261,39 +304,16 @@ impl Drop for Purged {
     }
 }
 
-/// RUN in a real container. Needs `/bin/busybox` (Debian package busybox-static).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn commands_run_in_the_image_and_leave_only_their_changes() {
-    let busybox = fs::read("/bin/busybox").expect("busybox is there; install the Debian package busybox-static");
     let world = World::new(
-        "FROM scratch\nCOPY --chmod=755 busybox /bin/\nRUN [\"/bin/busybox\", \"--install\", \"-s\", \"/bin\"]\nCOPY passwd /etc/\nRUN mkdir -m 1777 /tmp\n\
+        "FROM scratch\nCOPY box/bin /bin/\nRUN [\"/bin/busybox\", \"--install\", \"-s\", \"/bin\"]\nCOPY box/etc/passwd /etc/\nRUN mkdir -m 1777 /tmp\n\
          ENV NAME=world\nARG WHO=builder\nWORKDIR /work\nRUN echo \"hello $NAME from $WHO\" | tee greeting; echo gone > gone; echo oops >&2\nRUN rm gone\n\
          USER web\nRUN id -u > /tmp/uid && pwd >> /tmp/uid\n",
-        &[("busybox", &busybox), ("passwd", b"root:x:0:0::/:/bin/sh\nweb:x:101:102::/:/bin/sh\n")],
-    );
-    let state = tempfile::Builder::new().prefix("tritest-runtime-").tempdir().unwrap();
-    let parent = format!("tritest-images-{}", std::process::id());
-    let config = trierarch_runtime::RuntimeConfig {
-        root_dir: state.path().join("state"),
-        cgroup_parent: parent,
-        sys: trierarch_runtime::sys::linux(),
-    };
-    let runtime = Arc::new(trierarch_runtime::Runtime::new(config).unwrap());
-    let _purged = Purged(Arc::clone(&runtime));
-    let runner: Arc<dyn RunStep> = Arc::new(RuntimeRunner::new(runtime, state.path().join("logs")));
-    let world = World { options: BuildOptions { runner: Some(runner), ..world.options.clone() }, ..world };
+        &[],
+    ).with_runtime();
     let image = world.build().await.unwrap();
-    let output: Vec<u8> = world
-        .events
-        .lock()
-        .iter()
-        .filter_map(|event| match event {
-            Event::Output { bytes } => Some(bytes.clone()),
-            _ => None,
-        })
-        .flatten()
-        .collect();
-    let output = String::from_utf8(output).unwrap();
+    let output = world.output();
     assert!(output.contains("hello world from builder\n") && output.contains("oops\n"), "{output}");
     world.see(&image, |root| {
         assert_eq!(fs::read_to_string(root.join("work/greeting")).unwrap(), "hello world from builder\n");
@@ -326,6 +346,73 @@ async fn a_stage_has_the_arguments_triggers_and_user_of_its_base() {
         "FROM scratch AS base\nARG SIZE=1g\nUSER 7:8\nONBUILD COPY app /\nFROM base\nENV OPTIONS \"-Xmx$SIZE\" -v\nWORKDIR /home/app\n";
     let world = World::new(text, &[("app", b"")]);
     let image = world.build().await.unwrap();
-    assert_eq!(world.config(&image)["config"], json!({"Env": ["OPTIONS=-Xmx1g -v"], "User": "7:8", "WorkingDir": "/home/app"}));
+    assert_eq!(world.config(&image)["config"], json!({"Env": [PATH, "OPTIONS=-Xmx1g -v"], "User": "7:8", "WorkingDir": "/home/app"}));
     assert_eq!(world.see(&image, |root| ["app", "home", "home/app"].map(|path| fs::metadata(root.join(path)).unwrap().uid())), [0, 7, 7]);
+}
+
+#[tokio::test]
+async fn a_containerfile_gives_the_same_image_however_it_was_saved() {
+    let text = "# escape=`\nFROM scratch\nENV A=\u{fc} `\n  B=2\nCOPY <<EOF /f\n#!/bin/sh\n$A\nEOF\nCMD [\"a\"]\n";
+    let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let utf16 = |unit: fn(u16) -> [u8; 2]| windows.encode_utf16().flat_map(unit).collect::<Vec<u8>>();
+    let world = World::new(text, &[]);
+    let expected = world.build().await.unwrap();
+    assert_eq!(world.see(&expected, |root| fs::read_to_string(root.join("f")).unwrap()), "#!/bin/sh\n\u{fc}\n");
+    for saved in [windows.clone().into_bytes(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+        world.write("Containerfile", &saved);
+        assert_eq!(world.build().await.unwrap().id, expected.id);
+    }
+}
+
+#[tokio::test]
+async fn triggers_of_an_image_read_stages_and_go_no_further() {
+    let world = World::new("FROM scratch\nONBUILD COPY --from=assets /a /\nONBUILD COPY <<b /\n2\nb\n", &[("a", b"1")]);
+    world.build().await.unwrap();
+    world.write("Containerfile", b"FROM scratch AS assets\nCOPY a /\nFROM built:1\n");
+    let image = world.build().await.unwrap();
+    assert_eq!(world.see(&image, |root| ["a", "b"].map(|name| fs::read_to_string(root.join(name)).unwrap())), ["1", "2\n"]);
+    assert_eq!(world.config(&image)["config"], json!({ "Env": [PATH] }));
+    assert_eq!(world.steps()[3], "4/5 COPY --from=assets /a /");
+}
+
+#[tokio::test]
+async fn a_linked_layer_outlives_a_change_below_it() {
+    let world = World::new("FROM scratch\nCOPY a /\nCOPY --link b /\n", &[("a", b"1"), ("b", b"1")]);
+    world.build().await.unwrap();
+    world.write("a", b"2");
+    let image = world.build().await.unwrap();
+    assert_eq!(world.steps()[1..], ["2/3 COPY a /", "=3/3 COPY --link b /"]);
+    assert_eq!(world.see(&image, |root| ["a", "b"].map(|name| fs::read_to_string(root.join(name)).unwrap())), ["2", "1"]);
+}
+
+#[tokio::test]
+async fn a_stage_stands_on_the_image_of_its_platform() {
+    let mut world = World::new("FROM scratch\nARG TARGETARCH\nCOPY <<EOF /made-for\n$TARGETARCH\nEOF\n", &[]);
+    let mut manifests = Vec::new();
+    let ours = TargetPlatform::default().architecture;
+    for architecture in [&*ours, "s390x"] {
+        world.options.platform = Some(architecture.parse().unwrap());
+        let digest = world.build().await.unwrap().manifest;
+        manifests.push(json!({
+            "mediaType": "application/vnd.oci.image.manifest.v1+json", "size": world.store.read_blob(&digest).unwrap().len(), "digest": digest,
+            "platform": { "os": "linux", "architecture": architecture },
+        }));
+    }
+    let index = json!({ "schemaVersion": 2, "mediaType": "application/vnd.oci.image.index.v1+json", "manifests": manifests });
+    let lease = world.store.lease().unwrap();
+    let index = world.store.write_blob(index.to_string().as_bytes(), &lease).unwrap();
+    world.store.set_name(&Reference::parse("both:1").unwrap(), &index, &lease).unwrap();
+    world.write("Containerfile", b"FROM --platform=$BUILDPLATFORM both:1 AS tools\nFROM both:1\nCOPY --from=tools /made-for /made-on\n");
+    let image = world.build().await.unwrap();
+    assert_eq!(world.config(&image)["architecture"], "s390x");
+    let found = world.see(&image, |root| ["made-for", "made-on"].map(|name| fs::read_to_string(root.join(name)).unwrap()));
+    assert_eq!(found, ["s390x\n".to_owned(), format!("{ours}\n")]);
+    world.options.platform = Some("linux/mips".parse().unwrap());
+    assert_eq!(world.error().await, "Containerfile:2: both:1: no match for platform linux/mips in its index");
+}
+
+/// The files below a directory that hold a text, one a line.
+fn files_with(directory: &Path, text: &str) -> String {
+    let mut grep = std::process::Command::new("grep");
+    String::from_utf8(grep.args(["-rlF", "--", text]).arg(directory).output().unwrap().stdout).unwrap()
 }

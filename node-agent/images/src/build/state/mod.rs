@@ -1,14 +1,16 @@
 //! What a stage has become so far: the image's configuration, and the names in force. Pure.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 
 use serde_json::{Map, Value, json};
 use trierarch_runtime::arguments;
 
-use super::parse::Command;
+use super::instruction::{Command, Field, Healthcheck};
+use super::platform::TargetPlatform;
 use crate::CONFIG_BYTES_MAX;
 use crate::image::Layer;
-use crate::platform::Platform;
+use crate::tree::TreePath;
 
 /// Why a value cannot go into the image's configuration.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -19,12 +21,15 @@ pub(crate) enum StateError {
     VariableTooLarge { key: String, bytes: usize },
     #[error("invalid containerPort: {port}")]
     InvalidPort { port: String },
+    #[error("invalid signal: {signal}")]
+    InvalidSignal { signal: String },
+    #[error("VOLUME specified can not be an empty string")]
+    EmptyVolume,
 }
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-/// Arguments that every RUN sees if they are given, without an ARG.
-const PROXY_ARGS: &[&str] =
-    &["HTTP_PROXY", "http_proxy", "HTTPS_PROXY", "https_proxy", "FTP_PROXY", "ftp_proxy", "NO_PROXY", "no_proxy", "ALL_PROXY", "all_proxy"];
+/// Arguments that every RUN sees if they are given, in upper and lower case, without an ARG.
+const PROXY_ARGS: &[&str] = &["HTTP_PROXY", "HTTPS_PROXY", "FTP_PROXY", "NO_PROXY", "ALL_PROXY"];
 
 /// One stage while it is built.
 #[derive(Clone, Debug)]
@@ -32,8 +37,8 @@ pub(crate) struct State {
     /// The whole image configuration; fields we don't know are kept as the base image has them.
     config: Value,
     pub(crate) layers: Vec<Layer>,
-    /// ARG in force.
-    args: BTreeMap<String, String>,
+    /// What ARG and ENV have set; of the two, the later one counts.
+    variables: BTreeMap<String, String>,
     /// CMD was given in this stage, so ENTRYPOINT keeps it.
     own_cmd: bool,
     /// What was set in this stage.
@@ -41,18 +46,15 @@ pub(crate) struct State {
 }
 
 impl State {
-    pub(crate) fn scratch() -> Self {
-        let platform = Platform::of_this_machine();
-        let config = json!({
-            "architecture": platform.architecture, "os": platform.os, "config": {},
-            "rootfs": { "type": "layers", "diff_ids": [] }, "history": [],
-        });
-        Self { config, layers: Vec::new(), args: BTreeMap::new(), own_cmd: false, set_bytes: 0 }
+    pub(crate) fn scratch(platform: &TargetPlatform) -> Self {
+        let mut state = Self::over(json!({ "os": "linux", "rootfs": { "type": "layers", "diff_ids": [] } }), Vec::new());
+        state.set_platform(platform);
+        state
     }
 
     /// On top of an image.
     pub(crate) fn over(config: Value, layers: Vec<Layer>) -> Self {
-        let mut state = Self { config, layers, args: BTreeMap::new(), own_cmd: false, set_bytes: 0 };
+        let mut state = Self { config, layers, variables: BTreeMap::new(), own_cmd: false, set_bytes: 0 };
         if !state.config["config"].is_object() {
             state.config["config"] = json!({});
         }
@@ -68,16 +70,35 @@ impl State {
         state
     }
 
-    /// On top of an earlier stage.
-    pub(crate) fn continued(&self) -> Self {
-        Self { own_cmd: false, set_bytes: 0, ..self.clone() }
+    /// What a stage begins with on top of this. Triggers go no further than to that stage, and there is always a PATH.
+    pub(crate) fn next_stage(mut self, reset: &[Field]) -> Result<Self, StateError> {
+        (self.own_cmd, self.set_bytes) = (false, 0);
+        if reset.contains(&"Env") {
+            self.env().iter().for_each(|(key, _)| drop(self.variables.remove(key)));
+        }
+        reset.iter().chain(&["OnBuild"]).for_each(|field| self.remove(field));
+        let env = self.env();
+        if !env.iter().any(|(key, _)| key == "PATH") {
+            self.set_env("PATH", DEFAULT_PATH)?;
+        }
+        self.variables.extend(env);
+        Ok(self)
     }
 
-    /// A variable's value: ENV wins over ARG.
+    pub(crate) fn set_platform(&mut self, platform: &TargetPlatform) {
+        if self.config["architecture"] != platform.architecture
+            && let Some(config) = self.config.as_object_mut()
+        {
+            config.remove("variant");
+        }
+        self.config["architecture"] = platform.architecture.clone().into();
+        if !platform.variant.is_empty() {
+            self.config["variant"] = platform.variant.clone().into();
+        }
+    }
+
     pub(crate) fn lookup(&self, key: &str) -> Option<String> {
-        let env = self.config["config"]["Env"].as_array().into_iter().flatten().filter_map(Value::as_str);
-        let value = env.filter_map(|text| text.split_once('=')).find(|(name, _)| *name == key).map(|(_, value)| value.to_owned());
-        value.or_else(|| self.args.get(key).cloned())
+        self.variables.get(key).cloned()
     }
 
     /// # Errors
@@ -85,7 +106,7 @@ impl State {
     pub(crate) fn set_arg(&mut self, key: &str, value: String) -> Result<(), StateError> {
         check_variable(key, &value)?;
         self.grow(key, &value)?;
-        self.args.insert(key.to_owned(), value);
+        self.variables.insert(key.to_owned(), value);
         Ok(())
     }
 
@@ -98,15 +119,7 @@ impl State {
         Ok(())
     }
 
-    /// Arguments as RUN sees them, with those of proxies that were given.
-    pub(crate) fn run_args(&self, given: &BTreeMap<String, String>) -> BTreeMap<String, String> {
-        let proxies = PROXY_ARGS.iter().filter_map(|key| Some(((*key).to_owned(), given.get(*key)?.clone())));
-        let mut args: BTreeMap<String, String> = proxies.collect();
-        args.extend(self.args.clone());
-        args
-    }
-
-    pub(crate) fn env(&self) -> Vec<(String, String)> {
+    fn env(&self) -> Vec<(String, String)> {
         let list = self.config["config"]["Env"].as_array().cloned().unwrap_or_default();
         list.iter()
             .filter_map(Value::as_str)
@@ -125,17 +138,28 @@ impl State {
             Some(entry) => entry.1 = value.to_owned(),
             None => env.push((key.to_owned(), value.to_owned())),
         }
-        self.set("Env", env.into_iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().into());
+        self.store_env(&env);
+        self.variables.insert(key.to_owned(), value.to_owned());
         Ok(())
     }
 
-    /// The environment of a RUN: arguments, overridden by ENV, and a PATH in any case.
-    pub(crate) fn run_env(&self, given: &BTreeMap<String, String>) -> Vec<String> {
-        let env = self.env();
-        let mut all: BTreeMap<String, String> = self.run_args(given);
-        all.extend(env);
+    /// Forgets a variable, and an argument of its name.
+    pub(crate) fn unset_env(&mut self, key: &str) {
+        let mut env = self.env();
+        env.retain(|(name, _)| name != key);
+        self.store_env(&env);
+        self.variables.remove(key);
+    }
+
+    fn store_env(&mut self, env: &[(String, String)]) {
+        self.set("Env", env.iter().map(|(key, value)| format!("{key}={value}")).collect());
+    }
+
+    /// The environment of a RUN, with a PATH in any case.
+    pub(crate) fn run_env(&self) -> BTreeMap<String, String> {
+        let mut all = self.variables.clone();
         all.entry("PATH".to_owned()).or_insert_with(|| DEFAULT_PATH.to_owned());
-        all.into_iter().map(|(key, value)| format!("{key}={value}")).collect()
+        all
     }
 
     pub(crate) fn workdir(&self) -> &str {
@@ -147,9 +171,13 @@ impl State {
         if path.starts_with('/') { path.to_owned() } else { format!("{}/{path}", self.workdir().trim_end_matches('/')) }
     }
 
+    /// An absolute path stays as it is written, unless it passes directories that need not be there.
     pub(crate) fn set_workdir(&mut self, path: &str) {
-        let absolute = crate::tree::TreePath::clamp(self.absolute(path).as_bytes());
-        let text = if absolute.is_root() { "/".to_owned() } else { format!("/{}", absolute.to_path().display()) };
+        let text = match TreePath::clamp(self.absolute(path).as_bytes()) {
+            _ if path.starts_with('/') && !path.contains("/.") => path.to_owned(),
+            clean if clean.is_root() => "/".to_owned(),
+            clean => format!("/{}", clean.to_path().display()),
+        };
         self.set("WorkingDir", text.into());
     }
 
@@ -161,8 +189,21 @@ impl State {
         self.set("User", user.into());
     }
 
-    pub(crate) fn set_stop_signal(&mut self, signal: String) {
+    pub(crate) fn set_stop_signal(&mut self, signal: String) -> Result<(), StateError> {
+        if !is_signal(&signal) {
+            return Err(StateError::InvalidSignal { signal });
+        }
         self.set("StopSignal", signal.into());
+        Ok(())
+    }
+
+    pub(crate) fn set_healthcheck(&mut self, check: &Healthcheck) {
+        let numbers = check.numbers.iter().map(|(key, number)| (*key, json!(number)));
+        self.set("Healthcheck", numbers.chain([("Test", json!(check.test))]).collect());
+    }
+
+    pub(crate) fn set_author(&mut self, name: &str) {
+        self.config["author"] = name.into();
     }
 
     pub(crate) fn add_trigger(&mut self, text: &str) -> Result<(), StateError> {
@@ -171,12 +212,6 @@ impl State {
             None => self.set("OnBuild", json!([text])),
         }
         self.grow(text, "")
-    }
-
-    /// The base's ONBUILD instructions, which go no further than to this stage.
-    pub(crate) fn take_triggers(&mut self) -> Vec<String> {
-        let triggers = self.config["config"].as_object_mut().and_then(|config| config.remove("OnBuild"));
-        triggers.and_then(|list| serde_json::from_value(list).ok()).unwrap_or_default()
     }
 
     pub(crate) fn set_shell(&mut self, words: Vec<String>) {
@@ -193,10 +228,8 @@ impl State {
     pub(crate) fn set_entrypoint(&mut self, command: &Command) {
         let words = self.words(command);
         self.set("Entrypoint", words.into());
-        if !self.own_cmd
-            && let Some(config) = self.config["config"].as_object_mut()
-        {
-            config.remove("Cmd");
+        if !self.own_cmd {
+            self.remove("Cmd");
         }
     }
 
@@ -208,24 +241,40 @@ impl State {
         Ok(())
     }
 
-    /// `80` means `80/tcp`.
+    pub(crate) fn unset_label(&mut self, key: &str) {
+        self.map("Labels").remove(key);
+    }
+
+    /// `80` means `80/tcp`, a range each of its ports. What stands before a colon is for `run -p` and has no place in an image.
     pub(crate) fn expose(&mut self, port: &str) -> Result<(), StateError> {
-        let (number, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
-        let valid = number.split('-').all(|number| number.parse::<u16>().is_ok())
-            && ["tcp", "udp", "sctp"].contains(&protocol.to_ascii_lowercase().as_str());
-        if !valid {
-            return Err(StateError::InvalidPort { port: port.to_owned() });
+        let invalid = || StateError::InvalidPort { port: port.to_owned() };
+        let inside = port.rsplit(':').next().unwrap_or(port).to_ascii_lowercase();
+        let (numbers, protocol) = match inside.split_once('/').unwrap_or((&inside, "")) {
+            (numbers, "") => (numbers, "tcp"),
+            (numbers, protocol @ ("tcp" | "udp" | "sctp")) => (numbers, protocol),
+            _ => return Err(invalid()),
+        };
+        for number in port_range(numbers).ok_or_else(invalid)? {
+            let key = format!("{number}/{protocol}");
+            self.grow(&key, "")?;
+            self.map("ExposedPorts").insert(key, json!({}));
         }
-        self.map("ExposedPorts").insert(format!("{number}/{}", protocol.to_ascii_lowercase()), json!({}));
         Ok(())
     }
 
     /// # Errors
-    /// The stage sets too much.
+    /// The path is empty, or the stage sets too much.
     pub(crate) fn add_volume(&mut self, path: &str) -> Result<(), StateError> {
+        if path.trim().is_empty() {
+            return Err(StateError::EmptyVolume);
+        }
         self.grow(path, "")?;
         self.map("Volumes").insert(path.to_owned(), json!({}));
         Ok(())
+    }
+
+    pub(crate) fn unset_volume(&mut self, path: &str) {
+        self.map("Volumes").retain(|other, _| TreePath::clamp(other.as_bytes()) != TreePath::clamp(path.as_bytes()));
     }
 
     /// The words to execute: shell form goes through SHELL.
@@ -282,6 +331,12 @@ impl State {
         self.config["config"][key] = value;
     }
 
+    fn remove(&mut self, key: &str) {
+        if let Some(config) = self.config["config"].as_object_mut() {
+            config.remove(key);
+        }
+    }
+
     fn map(&mut self, key: &str) -> &mut Map<String, Value> {
         let slot = &mut self.config["config"][key];
         if !slot.is_object() {
@@ -289,6 +344,31 @@ impl State {
         }
         slot.as_object_mut().expect("it was just made an object")
     }
+}
+
+/// The proxies among the given arguments. They are not the image's business: no step's key and no history has them.
+pub(super) fn proxy_env(given: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let proxies = || given.iter().filter(|(key, _)| PROXY_ARGS.iter().any(|name| name.eq_ignore_ascii_case(key)));
+    let spellings = proxies().flat_map(|(key, value)| [key.to_uppercase(), key.to_lowercase()].map(|key| (key, value.clone())));
+    spellings.chain(proxies().map(|(key, value)| (key.clone(), value.clone()))).collect()
+}
+
+/// `80` or `8000-8010`.
+fn port_range(text: &str) -> Option<RangeInclusive<u16>> {
+    let (first, last) = text.split_once('-').unwrap_or((text, text));
+    Some(first.parse().ok()?..=last.parse().ok()?).filter(|range| !range.is_empty())
+}
+
+/// A number, or a name with or without `SIG`. Spec: signal(7).
+fn is_signal(text: &str) -> bool {
+    let upper = text.to_ascii_uppercase();
+    let name = upper.strip_prefix("SIG").unwrap_or(&upper);
+    let within = |number: &str, last: u8| number.parse().is_ok_and(|number: u8| (1..=last).contains(&number));
+    let real_time = name.strip_prefix("RTMIN+").or(name.strip_prefix("RTMAX-")).is_some_and(|offset| within(offset, 15));
+    within(text, 64)
+        || real_time
+        || ["RTMIN", "RTMAX", "CLD", "IOT", "POLL"].contains(&name)
+        || format!("SIG{name}").parse::<nix::sys::signal::Signal>().is_ok()
 }
 
 /// Whether a program may have such a variable.
@@ -301,63 +381,4 @@ pub(super) fn check_variable(key: &str, value: &str) -> Result<(), StateError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_configuration_follows_the_instructions() {
-        let base = json!({
-            "architecture": "amd64", "os": "linux", "config": { "Env": ["A=1"], "Cmd": ["base"], "Healthcheck": { "Test": ["NONE"] }, "Volumes": null },
-            "rootfs": { "type": "layers", "diff_ids": [] }, "created": "old", "container": "x", "history": [{ "created": "old", "created_by": "base" }],
-        });
-        let mut state = State::over(base, Vec::new());
-        state.set_env("B", "x=y").unwrap();
-        state.set_env("A", "2").unwrap();
-        state.set_workdir("app");
-        state.set_workdir("../srv/");
-        state.add_label("l", "v").unwrap();
-        state.expose("80").unwrap();
-        state.expose("53/UDP").unwrap();
-        state.add_volume("/data").unwrap();
-        state.set_entrypoint(&Command::Exec(vec!["/app".into()]));
-        state.record("ENTRYPOINT", None);
-        let config = state.finish("now");
-        assert_eq!(
-            config["config"],
-            json!({
-                "Env": ["A=2", "B=x=y"], "WorkingDir": "/srv", "Labels": { "l": "v" }, "ExposedPorts": { "80/tcp": {}, "53/udp": {} },
-                "Volumes": { "/data": {} }, "Entrypoint": ["/app"], "Healthcheck": { "Test": ["NONE"] },
-            })
-        );
-        assert_eq!(config["history"][0]["created"], "old");
-        assert_eq!(
-            config["history"][1],
-            json!({ "created": "now", "created_by": "ENTRYPOINT", "comment": "trierarch build", "empty_layer": true })
-        );
-        assert!(config.get("container").is_none() && config["created"] == "now");
-        assert!(state.expose("http").is_err() && state.expose("80/x").is_err() && state.expose("8000-8010").is_ok());
-    }
-
-    #[test]
-    fn commands_keep_their_meaning() {
-        let mut state = State::scratch();
-        state.set_cmd(&Command::Shell("run it".into()));
-        state.set_shell(vec!["/bin/bash".into(), "-lc".into()]);
-        state.set_entrypoint(&Command::Shell("serve".into()));
-        let config = state.finish("t");
-        assert_eq!(config["config"]["Cmd"], json!(["/bin/sh", "-c", "run it"]));
-        assert_eq!(config["config"]["Entrypoint"], json!(["/bin/bash", "-lc", "serve"]));
-    }
-
-    #[test]
-    fn env_wins_over_args_and_run_sees_both() {
-        let mut state = State::scratch();
-        state.set_arg("A", "arg".into()).unwrap();
-        state.set_arg("B", "arg".into()).unwrap();
-        state.set_env("A", "env").unwrap();
-        assert_eq!((state.lookup("A").as_deref(), state.lookup("B").as_deref(), state.lookup("C")), (Some("env"), Some("arg"), None));
-        let given = BTreeMap::from([("HTTP_PROXY".to_owned(), "p".to_owned()), ("OTHER".to_owned(), "o".to_owned())]);
-        assert_eq!(state.run_env(&given), ["A=env", "B=arg", "HTTP_PROXY=p", &format!("PATH={DEFAULT_PATH}")]);
-        assert_eq!(state.continued().lookup("B"), state.lookup("B"), "a stage inherits the arguments of its base");
-    }
-}
+mod tests;

@@ -1,0 +1,100 @@
+//! `--secret`, in the words of `docker build`.
+
+use std::fs::File;
+use std::io::Read as _;
+use std::os::unix::ffi::OsStringExt as _;
+
+use anyhow::{Context as _, ensure};
+use trierarch_images::build::{Secret, fields};
+
+/// A secret is a key or a token; a path such as `/dev/zero` is a mistake.
+const SECRET_BYTES_MAX: u64 = 1 << 20;
+
+/// One `--secret`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SecretOption {
+    /// What the Containerfile calls it.
+    pub id: String,
+    origin: Origin,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Origin {
+    File(String),
+    Variable(String),
+    /// The variable that has the id as its name if there is one, else the file.
+    Either,
+}
+
+impl SecretOption {
+    /// Reads `id=ID[,src=FILE|,env=VARIABLE][,type=file|env]`.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let [mut id, mut source, mut variable, mut kind] = [const { None }; 4];
+        for (key, value) in fields(text) {
+            let slot = match key.as_str() {
+                "id" => &mut id,
+                "src" | "source" => &mut source,
+                "env" => &mut variable,
+                "type" => &mut kind,
+                _ => return Err("write id=ID,src=FILE or id=ID,env=VARIABLE".to_owned()),
+            };
+            *slot = value.filter(|value| !value.is_empty());
+        }
+        let id: String = id.ok_or("a secret needs an id: write id=ID,src=FILE or id=ID,env=VARIABLE")?;
+        let origin = match (kind.as_deref(), source, variable) {
+            (None | Some("env"), None, Some(name)) | (Some("env"), Some(name), None) => Origin::Variable(name),
+            (None | Some("file"), Some(path), None) => Origin::File(path),
+            (Some("env"), None, None) => Origin::Variable(id.clone()),
+            (Some("file"), None, None) => Origin::File(id.clone()),
+            (None, None, None) => Origin::Either,
+            _ => return Err("a secret comes from a file (type=file, src=) or from a variable (type=env, env=)".to_owned()),
+        };
+        Ok(Self { id, origin })
+    }
+
+    /// Its value.
+    ///
+    /// # Errors
+    /// There is no such file or variable.
+    pub fn read(&self) -> anyhow::Result<Secret> {
+        let variable = |name: &str| std::env::var_os(name).map(|value| Secret::new(value.into_vec()));
+        let value = match &self.origin {
+            Origin::File(path) => file(path),
+            Origin::Variable(name) => variable(name).with_context(|| format!("{name} is not set (sudo needs --preserve-env={name})")),
+            Origin::Either => variable(&self.id).map_or_else(|| file(&self.id).context("no variable has this name"), Ok),
+        };
+        value.with_context(|| format!("cannot read the secret {}", self.id))
+    }
+}
+
+fn file(path: &str) -> anyhow::Result<Secret> {
+    let mut bytes = Vec::new();
+    File::open(path).and_then(|file| file.take(SECRET_BYTES_MAX + 1).read_to_end(&mut bytes)).with_context(|| path.to_owned())?;
+    ensure!(bytes.len() as u64 <= SECRET_BYTES_MAX, "{path} has more than {} MiB", SECRET_BYTES_MAX >> 20);
+    Ok(Secret::new(bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_comes_from_a_file_or_a_variable() {
+        for (text, origin) in [
+            ("id=a,src=b", Origin::File("b".into())),
+            ("id=a,\"source=b,c\"", Origin::File("b,c".into())),
+            ("type=file,id=a", Origin::File("a".into())),
+            ("id=a,env=B", Origin::Variable("B".into())),
+            ("type=env,id=a,src=B", Origin::Variable("B".into())),
+            ("id=a", Origin::Either),
+        ] {
+            assert_eq!(SecretOption::parse(text), Ok(SecretOption { id: "a".into(), origin }), "{text}");
+        }
+        for wrong in ["a", "src=b", "id=a,src=b,env=C", "id=a,type=pipe", "id=a,value=b"] {
+            assert!(SecretOption::parse(wrong).is_err(), "{wrong}");
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! `--ssh`: the agent that a build may ask. For key files there is one of the build's own, so that commands can use the keys and not read them.
+
+use std::io::{BufRead as _, BufReader};
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
+
+use anyhow::{Context as _, ensure};
+
+/// Runs below `ssh-agent` with the keys as its arguments. It ends the agent when its input ends, which it does however this process ends.
+const KEEPER: &str =
+    r#"trap 'kill "$SSH_AGENT_PID"' EXIT; ssh-add -q "$@" >&2 || exit; trap '' HUP INT TERM; echo "$SSH_AUTH_SOCK"; read -r _"#;
+
+/// One `--ssh`.
+#[derive(Clone, Debug)]
+pub struct SshOption {
+    /// What the Containerfile calls it.
+    pub id: String,
+    /// A socket, or keys; none for `$SSH_AUTH_SOCK`.
+    paths: Vec<PathBuf>,
+}
+
+/// An agent that is there as long as this is.
+pub struct Agent {
+    /// Where it listens.
+    pub socket: PathBuf,
+    keeper: Option<Child>,
+}
+
+impl SshOption {
+    /// Reads `ID[=SOCKET|KEY[,KEY]]`.
+    ///
+    /// # Errors
+    /// What is wrong with it.
+    pub fn parse(text: &str) -> Result<Self, String> {
+        let (id, paths) = text.split_once('=').unwrap_or((text, ""));
+        // absolute, so that none looks like an option
+        let paths = paths.split(',').filter(|path| !path.is_empty()).map(std::path::absolute).collect::<Result<_, _>>();
+        match id {
+            "" => Err("write default, ID=SOCKET or ID=KEY[,KEY]".to_owned()),
+            id => Ok(Self { id: id.to_owned(), paths: paths.map_err(|error| error.to_string())? }),
+        }
+    }
+
+    /// Finds the agent, or starts it.
+    ///
+    /// # Errors
+    /// There is none, or a key cannot be read.
+    pub fn open(&self) -> anyhow::Result<Agent> {
+        let is_socket = |path: &PathBuf| path.metadata().is_ok_and(|meta| meta.file_type().is_socket());
+        let agent = match &self.paths[..] {
+            [] => (std::env::var_os("SSH_AUTH_SOCK").and_then(|path| std::path::absolute(path).ok()).filter(is_socket))
+                .map(|socket| Agent { socket, keeper: None })
+                .context("SSH_AUTH_SOCK names no socket (sudo needs --preserve-env=SSH_AUTH_SOCK)"),
+            [socket] if is_socket(socket) => Ok(Agent { socket: socket.clone(), keeper: None }),
+            keys => with_keys(keys),
+        };
+        agent.with_context(|| format!("no SSH agent for --ssh {}", self.id))
+    }
+}
+
+fn with_keys(keys: &[PathBuf]) -> anyhow::Result<Agent> {
+    let mut command = Command::new("ssh-agent");
+    command.args(["sh", "-c", KEEPER, "sh"]).args(keys).stdin(Stdio::piped()).stdout(Stdio::piped());
+    let mut keeper = command.spawn().context("cannot start ssh-agent, which key files need")?;
+    let socket = keeper.stdout.take().and_then(|said| BufReader::new(said).lines().next()?.ok());
+    let agent = Agent { socket: socket.unwrap_or_default().into(), keeper: Some(keeper) };
+    ensure!(agent.socket.is_absolute(), "ssh-add has not taken the keys");
+    Ok(agent)
+}
+
+impl Drop for Agent {
+    fn drop(&mut self) {
+        // waiting closes its input
+        if let Some(Err(error)) = self.keeper.as_mut().map(Child::wait) {
+            tracing::warn!(%error, "Could not end a build's SSH agent");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn keys_get_an_agent_and_a_socket_is_one() {
+        let directory = tempfile::tempdir().unwrap();
+        let key = directory.path().join("a $key");
+        let open = |path: &std::path::Path| SshOption::parse(&format!("work={}", path.display())).unwrap().open();
+        assert_eq!(format!("{:#}", open(&key).err().unwrap()), "no SSH agent for --ssh work: ssh-add has not taken the keys");
+        assert!(Command::new("ssh-keygen").args(["-qt", "ed25519", "-N", "", "-C", "builder", "-f"]).arg(&key).status().unwrap().success());
+        let agent = open(&key).unwrap();
+        let listed = Command::new("ssh-add").arg("-l").env("SSH_AUTH_SOCK", &open(&agent.socket).unwrap().socket).output().unwrap();
+        assert!(String::from_utf8_lossy(&listed.stdout).contains(" builder "), "{listed:?}");
+        let mut connection = std::os::unix::net::UnixStream::connect(&agent.socket).unwrap();
+        connection.set_read_timeout(Some(std::time::Duration::from_secs(30))).unwrap();
+        drop(agent);
+        let end = std::io::Read::read(&mut connection, &mut [0]).map_err(|error| error.kind());
+        assert!(matches!(end, Ok(0) | Err(std::io::ErrorKind::ConnectionReset)), "the agent goes on: {end:?}");
+    }
+}

@@ -1,0 +1,150 @@
+//! The directories of `RUN --mount=type=cache`, which builds of any number of processes share.
+//!
+//! `build-mounts/KEY-N/data` is what is mounted. `KEY-N` appears whole, by rename; its users lock it, and its time is when it was used last. `N` is 0
+//! but for the further directories that `sharing=private` asks for.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+use std::time::SystemTime;
+
+use trierarch_runtime::trees;
+
+use super::mount::Sharing;
+use crate::digest::Digest;
+use crate::error::{IoContext, StoreError, if_there};
+use crate::lease::file_names;
+use crate::store::Store;
+
+const DIRECTORY: &str = "build-mounts";
+/// The name of what is mounted.
+pub(crate) const DATA: &str = "data";
+
+/// A cache that is in use until this is dropped.
+pub(crate) struct CacheMount {
+    pub(crate) path: PathBuf,
+    _lock: Lock,
+}
+
+/// An open directory that may be locked. It is unlocked by word, not by closing: a process that another thread is just starting has a copy of the
+/// descriptor.
+struct Lock(File);
+
+impl Drop for Lock {
+    fn drop(&mut self) {
+        let _closing_does_it_too = self.0.unlock();
+    }
+}
+
+impl Store {
+    /// The cache of this key. If there is none, `fill` makes its [`DATA`] in the directory that it is given. `waiting` is called before a wait.
+    pub(crate) fn cache_mount<E: From<StoreError>>(
+        &self,
+        key: &Digest,
+        sharing: Sharing,
+        now: SystemTime,
+        mut fill: impl FnMut(&Path) -> Result<(), E>,
+        waiting: impl Fn(),
+    ) -> Result<CacheMount, E> {
+        let base = self.path(DIRECTORY);
+        fs::create_dir_all(&base).during("create", &base)?;
+        let mut number = 0;
+        loop {
+            let path = base.join(format!("{}-{number}", key.hex()));
+            let Some(lock) = if_there(File::open(&path).during("open", &path))? else {
+                let new = tempfile::Builder::new().prefix("new-").tempdir_in(&base).during("create a directory in", &base)?;
+                let _in_use = File::open(new.path()).and_then(|lock| lock.lock().map(|()| Lock(lock))).during("lock", new.path())?;
+                fill(new.path())?;
+                match fs::rename(new.path(), &path) {
+                    // another build was quicker
+                    Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
+                    renamed => renamed.during("rename to", &path)?,
+                }
+                continue;
+            };
+            match if sharing == Sharing::Shared { lock.try_lock_shared() } else { lock.try_lock() } {
+                Err(TryLockError::WouldBlock) if sharing == Sharing::Private => {
+                    number += 1;
+                    continue;
+                }
+                Err(TryLockError::WouldBlock) => {
+                    waiting();
+                    if sharing == Sharing::Shared { lock.lock_shared() } else { lock.lock() }.during("lock", &path)?;
+                }
+                locked => locked.map_err(io::Error::from).during("lock", &path)?,
+            }
+            if is_at(&lock, &path) {
+                lock.set_modified(now).during("set the time of", &path)?;
+                return Ok(CacheMount { path: path.join(DATA), _lock: Lock(lock) });
+            }
+        }
+    }
+
+    /// Removes the caches that no build uses and that `doomed` picks, by their names, which begin with their keys, and their last use.
+    pub(crate) fn remove_cache_mounts(&self, doomed: impl Fn(&str, SystemTime) -> bool) -> Result<(), StoreError> {
+        let base = self.path(DIRECTORY);
+        for name in if_there(file_names(&base))?.unwrap_or_default() {
+            let path = base.join(&name);
+            let Some(lock) = if_there(File::open(&path).during("open", &path))? else { continue };
+            let meta = lock.metadata().during("read", &path)?;
+            if doomed(&name, meta.modified().during("read", &path)?) && lock.try_lock().is_ok() && is_at(&lock, &path) {
+                // half a cache must not be found, whenever this ends
+                let aside = base.join(format!("old-{}", meta.ino()));
+                fs::rename(&path, &aside).during("move away", &path)?;
+                trees::remove(&aside).during("remove", &aside)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Whoever held the lock before may have removed the directory.
+fn is_at(open: &File, path: &Path) -> bool {
+    open.metadata().ok().zip(fs::metadata(path).ok()).is_some_and(|(open, named)| open.ino() == named.ino())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::mpsc;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::build::cache::KEEP;
+
+    fn take(store: &Store, sharing: Sharing, waiting: impl Fn()) -> CacheMount {
+        let fill = |directory: &Path| fs::create_dir(directory.join(DATA)).during("create", directory);
+        store.cache_mount(&Digest::of(b"key"), sharing, crate::clock::now(), fill, waiting).unwrap()
+    }
+
+    #[test]
+    fn builds_share_a_cache_or_get_another_or_wait() {
+        let (_directory, store) = crate::testing::store();
+        let [first, second, private] =
+            [Sharing::Shared, Sharing::Shared, Sharing::Private].map(|sharing| take(&store, sharing, || panic!()));
+        assert!(first.path == second.path && first.path != private.path);
+        let (path, (waits, waited)) = (first.path.clone(), mpsc::channel());
+        std::thread::scope(|scope| {
+            let locked = scope.spawn(|| take(&store, Sharing::Locked, move || waits.send(()).unwrap()));
+            waited.recv().expect("it waits for the others");
+            fs::write(path.join("last word"), "").unwrap();
+            drop((first, second));
+            assert!(locked.join().unwrap().path.join("last word").exists());
+        });
+    }
+
+    #[test]
+    fn a_cache_goes_when_it_is_old_or_cleared_but_not_while_it_is_used() {
+        let (_directory, store) = crate::testing::store();
+        let (used, idle) = (take(&store, Sharing::Locked, || ()), take(&store, Sharing::Private, || ()));
+        let idle_path = idle.path.clone();
+        drop(idle);
+        store.gc(crate::clock::now()).unwrap();
+        assert!(idle_path.exists());
+        store.gc(crate::clock::now() + KEEP + Duration::from_secs(60)).unwrap();
+        assert!(used.path.exists() && !idle_path.exists());
+        drop(used);
+        store.clear_build_cache().unwrap();
+        assert!(file_names(&store.path(DIRECTORY)).unwrap().is_empty());
+    }
+}

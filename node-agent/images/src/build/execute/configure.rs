@@ -1,0 +1,54 @@
+//! The instructions that change only the configuration and the variables. Pure.
+
+use std::collections::BTreeMap;
+
+use super::error::StepError;
+use crate::build::expand::expand;
+use crate::build::instruction::Setting;
+use crate::build::state::State;
+
+/// Where an ARG finds its value.
+#[derive(Clone, Copy)]
+pub(super) struct Arguments<'a> {
+    /// By the user: they go before a default.
+    pub(super) given: &'a BTreeMap<String, String>,
+    /// Before the first FROM: they stand in for a default.
+    pub(super) global: &'a BTreeMap<String, String>,
+}
+
+pub(super) fn configure(state: &mut State, setting: &Setting, arguments: Arguments<'_>, escape: char) -> Result<(), StepError> {
+    let word = |state: &State, word: &str| expand(word, escape, &|key| state.lookup(key));
+    // All words of an instruction see the variables as they were before it; only those of ARG see each other.
+    let words = |state: &State, words: &[String]| words.iter().map(|text| word(state, text)).collect::<Result<Vec<_>, _>>();
+    let pairs = |state: &State, pairs: &[(String, String)]| {
+        pairs.iter().map(|(key, value)| Ok((word(state, key)?, word(state, value)?))).collect::<Result<Vec<_>, StepError>>()
+    };
+    match setting {
+        Setting::Arg(declared) => {
+            for (key, default) in declared {
+                let value = match (arguments.given.get(key), default) {
+                    (Some(given), _) => Some(given.clone()),
+                    (None, Some(default)) => Some(word(state, default)?),
+                    (None, None) => arguments.global.get(key).cloned(),
+                };
+                value.into_iter().try_for_each(|value| state.set_arg(key, value))?;
+            }
+        }
+        Setting::Env(all) => pairs(state, all)?.iter().try_for_each(|(key, value)| state.set_env(key, value))?,
+        Setting::Label(all) => pairs(state, all)?.iter().try_for_each(|(key, value)| state.add_label(key, value))?,
+        Setting::Volume(paths) => words(state, paths)?.iter().try_for_each(|path| state.add_volume(path))?,
+        Setting::Expose(ports) => words(state, ports)?.join(" ").split_whitespace().try_for_each(|port| state.expose(port))?,
+        Setting::UnsetEnv(keys) => words(state, keys)?.iter().for_each(|key| state.unset_env(key)),
+        Setting::UnsetLabel(keys) => words(state, keys)?.iter().for_each(|key| state.unset_label(key)),
+        Setting::UnsetVolume(paths) => words(state, paths)?.iter().for_each(|path| state.unset_volume(path)),
+        Setting::User(user) => state.set_user(word(state, user)?),
+        Setting::StopSignal(signal) => state.set_stop_signal(word(state, signal)?)?,
+        Setting::Onbuild(trigger) => state.add_trigger(trigger)?,
+        Setting::Shell(words) => state.set_shell(words.clone()),
+        Setting::Cmd(command) => state.set_cmd(command),
+        Setting::Entrypoint(command) => state.set_entrypoint(command),
+        Setting::Healthcheck(check) => state.set_healthcheck(check),
+        Setting::Maintainer(name) => state.set_author(name),
+    }
+    Ok(())
+}

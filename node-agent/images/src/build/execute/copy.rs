@@ -1,0 +1,138 @@
+//! The steps COPY, ADD and WORKDIR.
+
+use serde_json::json;
+use trierarch_runtime::spec::RootfsSpec;
+
+use super::error::StepError;
+use super::fetch::Remote;
+use super::{Build, Step, chain_name};
+use crate::build::chmod::Chmod;
+use crate::build::copy::{Destination, Placement};
+use crate::build::expand::{expand, expand_unquoted};
+use crate::build::ignore::Ignore;
+use crate::build::instruction::{Copy, Heredoc};
+use crate::build::overlay::{Namespace, Workspace, isolated};
+use crate::build::remote::address::Address;
+use crate::build::sources::{Finder, Source, digest_of};
+use crate::build::state::State;
+use crate::image::Layer;
+
+/// One source as it is written, as far as it is known before the step is looked up in the cache.
+enum Input {
+    Context(Vec<Source>),
+    /// A pattern in another stage or image, whose layers say all about it.
+    Image(String),
+    Remote(Box<Remote>),
+}
+
+impl Build<'_> {
+    pub(super) fn copy(&self, copy: &Copy, step: Step<'_>, state: &mut State) -> Result<(), StepError> {
+        let (escape, lookup) = (self.inputs.escape, |key: &str| state.lookup(key));
+        let word = |text: &String| if copy.json { expand_unquoted(text, escape, &lookup) } else { expand(text, escape, &lookup) };
+        let flag = |text: &Option<String>| Ok::<_, StepError>(text.as_ref().map(word).transpose()?.filter(|text| !text.is_empty()));
+        let (chown, chmod, checksum) = (flag(&copy.chown)?, flag(&copy.chmod)?, flag(&copy.checksum)?);
+        let excluded: Vec<String> = copy.exclude.iter().map(word).collect::<Result<_, _>>()?;
+        let inline = copy.inline.iter().map(|Heredoc { name, body, literal }| {
+            Ok((name.clone(), if *literal { body.clone() } else { expand_unquoted(body, '\\', &lookup)? }))
+        });
+        let mut placement = Placement {
+            destination: state.absolute(&word(&copy.destination)?),
+            owner: chown.as_deref().and_then(numbers),
+            keep_owners: copy.from.is_some(),
+            chmod: chmod.as_deref().map(Chmod::parse).transpose()?,
+            inline: inline.collect::<Result<_, StepError>>()?,
+        };
+        let from = copy.from.as_deref().map(|from| self.layers_of(step.stage, from)).transpose()?;
+        let exclude = Ignore::of_patterns(&excluded)?;
+        let context = Finder { root: &self.options.context, ignore: &self.inputs.ignore, exclude: &exclude };
+        let find = |finder: Finder<'_>, pattern: &str| {
+            let mut found = if copy.parents { finder.with_parents(pattern) } else { finder.matching(pattern) }?;
+            found.iter_mut().for_each(|source| source.unpack = copy.unpack.unwrap_or(copy.add));
+            Ok::<_, StepError>(found)
+        };
+        if checksum.is_some() && copy.sources.len() != 1 {
+            return Err(StepError::ChecksumSource);
+        }
+        let (mut inputs, mut identities) = (Vec::new(), Vec::new());
+        for written in &copy.sources {
+            let text = word(written)?;
+            let (identity, input) = match Address::parse(&text)? {
+                Some(_) if !copy.add => return Err(StepError::RemoteCopy),
+                Some(address) => {
+                    let remote = self.look_up(address, checksum.clone(), copy.keep_git_dir)?;
+                    (remote.identity.clone(), Input::Remote(Box::new(remote)))
+                }
+                None if checksum.is_some() => return Err(StepError::ChecksumSource),
+                None if from.is_some() => (json!(text), Input::Image(text)),
+                None => {
+                    let found = find(context, &text)?;
+                    (json!(digest_of(&found)?), Input::Context(found))
+                }
+            };
+            identities.push(identity);
+            inputs.push(input);
+        }
+        // As in BuildKit, `--link` has no effect together with `--chmod`.
+        let below: &[Layer] = if copy.link && chmod.is_none() { &[] } else { &state.layers };
+        // a name means what the layers below say
+        let named = chown.as_deref().filter(|_| placement.owner.is_none());
+        let inputs_key = json!({
+            "copy": identities, "from": from.map(chain_name), "to": placement.destination, "inline": placement.inline, "chown": chown,
+            "names": named.map(|_| chain_name(&state.layers)), "chmod": chmod, "add": copy.add, "unpack": copy.unpack,
+            "parents": copy.parents, "exclude": excluded,
+        });
+        let layer = self.layer(step, state, below, &inputs_key, |scratch, workspace| {
+            if let Some(named) = named {
+                placement.owner = Some(owner(named, &scratch.workspace("names", &self.unpacked(&state.layers)?)?)?);
+            }
+            let from = from.map(|layers| scratch.workspace("from", &self.unpacked(layers)?)).transpose()?;
+            let work = |namespace: &Namespace| {
+                let root = from.as_ref().map(|from| namespace.mount(from)).transpose().map_err(StepError::Overlay)?;
+                let image = Finder { root: root.unwrap_or(context.root), ignore: &Ignore::default(), ..context };
+                let mut sources = Vec::new();
+                // what was fetched lasts as long as its input
+                for input in &mut inputs {
+                    match input {
+                        Input::Context(found) => sources.append(found),
+                        Input::Image(pattern) => sources.extend(find(image, pattern)?),
+                        Input::Remote(remote) => sources.push(self.fetch(remote, &excluded, copy.unpack.unwrap_or(false))?),
+                    }
+                }
+                Ok(Destination::open(namespace.mount(workspace).map_err(StepError::Overlay)?)?.place(&sources, &placement)?)
+            };
+            isolated(work).map_err(StepError::Overlay)?
+        })?;
+        state.record(step.text, layer);
+        Ok(())
+    }
+
+    /// The directory is made if the image has none, with those above it, for the USER.
+    pub(super) fn workdir(&self, path: &str, step: Step<'_>, state: &mut State) -> Result<(), StepError> {
+        state.set_workdir(&expand(path, self.inputs.escape, &|key| state.lookup(key))?);
+        let (path, user) = (state.workdir(), state.user());
+        let layer = self.layer(step, state, &state.layers, &json!({ "workdir": path, "user": user }), |_, workspace| {
+            // a user that is added later owns nothing yet
+            let owner = if user.is_empty() { (0, 0) } else { owner(user, workspace).unwrap_or_default() };
+            Ok(workspace.enter(|root| Destination::open(root)?.ensure_directory(path, owner)).map_err(StepError::Overlay)??)
+        })?;
+        state.record(step.text, layer);
+        Ok(())
+    }
+}
+
+/// `USER[:GROUP]` where no file is needed to know them. A number alone is the group's too.
+fn numbers(text: &str) -> Option<(u32, u32)> {
+    let number = |text: &str| if text == "root" { Some(0) } else { text.parse().ok() };
+    let (user, group) = text.split_once(':').unwrap_or((text, text));
+    Some((number(user)?, number(group)?))
+}
+
+/// `USER[:GROUP]` by the image's files. A name alone comes with its own group.
+fn owner(text: &str, workspace: &Workspace) -> Result<(u32, u32), StepError> {
+    if let Some(owner) = numbers(text) {
+        return Ok(owner);
+    }
+    let rootfs = RootfsSpec::overlay(workspace.lower.lowerdirs(), &workspace.upper, &workspace.work);
+    let user = trierarch_runtime::users::resolve(&rootfs, text).map_err(StepError::ResolveOwner)?.user;
+    Ok((user.uid, user.gid))
+}

@@ -1,0 +1,86 @@
+//! Addresses as sources of ADD. As little as possible is fetched before the cache has been asked: nothing of a file with a checksum, and of a
+//! repository what its reference leads to.
+
+use reqwest::Url;
+use serde_json::{Value, json};
+
+use super::Build;
+use super::error::StepError;
+use super::scratch::Scratch;
+use crate::build::ignore::Ignore;
+use crate::build::remote::address::{Address, agree, file_name, shown};
+use crate::build::remote::git::{Git, Revision};
+use crate::build::remote::http::{Downloaded, download};
+use crate::build::sources::{Finder, Source};
+
+/// What a download is called until it is placed.
+const FILE: &str = "file";
+
+/// A source that has been looked up.
+pub(super) struct Remote {
+    /// What stands for it in the step's key.
+    pub(super) identity: Value,
+    scratch: Scratch,
+    kind: Kind,
+}
+
+enum Kind {
+    /// Not fetched yet.
+    Promised {
+        url: Url,
+        checksum: String,
+    },
+    Downloaded {
+        url: Url,
+        mtime: i64,
+    },
+    Repository(Box<Git>, Revision),
+}
+
+impl Build<'_> {
+    pub(super) fn look_up(&self, address: Address, checksum: Option<String>, keep_git_dir: Option<bool>) -> Result<Remote, StepError> {
+        let scratch = Scratch::new(self.store, &self.inputs.lease)?;
+        let (identity, kind) = match (address, checksum) {
+            (Address::File(url), Some(checksum)) => (json!([file_name(&url), checksum]), Kind::Promised { url, checksum }),
+            (Address::File(url), None) => {
+                let Downloaded { digest, mtime } = self.download(&url, None, &scratch)?;
+                (json!([file_name(&url), digest, mtime]), Kind::Downloaded { url, mtime })
+            }
+            (Address::Repository(mut repository), checksum) => {
+                agree(&mut repository.checksum, checksum, "a checksum")?;
+                agree(&mut repository.keep_git_dir, keep_git_dir, "keep-git-dir")?;
+                let address = repository.remote.clone();
+                let failed = |source| StepError::Git { address: address.clone(), source };
+                let agent = self.options.ssh_agents.get("default").cloned();
+                let git = Git::new(repository, scratch.directory("git")?, &self.options.secrets, agent).map_err(failed)?;
+                let revision = git.resolve().map_err(failed)?;
+                let repository = &git.repository;
+                let identity = json!([address, revision, repository.directory, repository.keep_git_dir, repository.submodules]);
+                (identity, Kind::Repository(Box::new(git), revision))
+            }
+        };
+        Ok(Remote { identity, scratch, kind })
+    }
+
+    /// Its files, which are there as long as it is.
+    pub(super) fn fetch(&self, remote: &Remote, excluded: &[String], unpack: bool) -> Result<Source, StepError> {
+        let nothing = &Ignore::default();
+        let (url, mtime) = match &remote.kind {
+            Kind::Promised { url, checksum } => (url, self.download(url, Some(checksum), &remote.scratch)?.mtime),
+            Kind::Downloaded { url, mtime } => (url, *mtime),
+            Kind::Repository(git, revision) => {
+                let mtime = git.check_out(revision).map_err(|source| StepError::Git { address: git.repository.remote.clone(), source })?;
+                let own = if git.repository.keep_git_dir == Some(true) { "" } else { "**/.git" };
+                let finder = Finder { root: &git.directory, ignore: &Ignore::parse(own)?, exclude: &Ignore::of_patterns(excluded)? };
+                return Ok(Source { mtime: Some(mtime), ..finder.exactly(&git.repository.directory)? });
+            }
+        };
+        let file = Finder { root: &remote.scratch.path, ignore: nothing, exclude: nothing }.exactly(FILE)?;
+        Ok(Source { name: file_name(url), mtime: Some(mtime), unpack, ..file })
+    }
+
+    fn download(&self, url: &Url, checksum: Option<&str>, scratch: &Scratch) -> Result<Downloaded, StepError> {
+        let downloaded = self.runtime.block_on(download(url, checksum, &self.options.secrets, &scratch.path.join(FILE)));
+        downloaded.map_err(|source| StepError::Download { address: shown(url).into(), source })
+    }
+}

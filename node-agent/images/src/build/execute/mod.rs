@@ -1,0 +1,211 @@
+//! The steps of a build, one after the other.
+
+mod configure;
+mod copy;
+mod error;
+mod fetch;
+mod mounts;
+mod run;
+mod scratch;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::SystemTime;
+
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::runtime::Handle;
+
+use self::configure::{Arguments, configure};
+use self::error::StepError;
+use self::scratch::Scratch;
+use super::cache::CachedStep;
+use super::instruction::{Kind, Setting};
+use super::layer::{LayerOptions, commit_upper};
+use super::overlay::Workspace;
+use super::plan::{Base, Stage};
+use super::state::{State, StateError};
+use super::{BuildError, BuildOptions, Inputs};
+use crate::clock;
+use crate::digest::Digest;
+use crate::error::{StoreError, chain};
+use crate::image::{Image, Layer};
+use crate::layers::{RootfsLayers, chain_ids};
+use crate::progress::{Event, Progress};
+use crate::reference::Reference;
+use crate::store::Store;
+
+/// Does what the plan says and names the result. It blocks, on a thread of a tokio runtime.
+pub(super) fn execute(store: &Store, options: &BuildOptions, inputs: &Inputs, progress: &Progress) -> Result<Image, BuildError> {
+    let stages = &inputs.plan.stages;
+    let mut build = Build {
+        store,
+        options,
+        inputs,
+        progress,
+        runtime: Handle::current(),
+        now: clock::now(),
+        states: BTreeMap::new(),
+        total: inputs.plan.needed.iter().map(|number| stages[*number].instructions.len() + 1).sum(),
+        emptied_caches: Mutex::default(),
+    };
+    let mut steps_done = 0;
+    for number in &inputs.plan.needed {
+        let state = build.stage(&stages[*number], steps_done)?;
+        build.states.insert(*number, state);
+        steps_done += stages[*number].instructions.len() + 1;
+    }
+    let (_, mut state) = build.states.pop_last().expect("a plan needs its target");
+    for (key, value) in &options.labels {
+        let problem = |error: StateError| BuildError::Line { file: inputs.file.clone(), line: 1, problem: chain(&error) };
+        state.add_label(key, value).map_err(problem)?;
+    }
+    options.platform.iter().for_each(|platform| state.set_platform(platform));
+    build.finish(&state)
+}
+
+struct Build<'a> {
+    store: &'a Store,
+    options: &'a BuildOptions,
+    inputs: &'a Inputs,
+    progress: &'a Progress,
+    runtime: Handle,
+    now: SystemTime,
+    /// Finished stages.
+    states: BTreeMap<usize, State>,
+    /// How many steps there are.
+    total: usize,
+    /// The keys of cache mounts that `no_cache` has been applied to.
+    emptied_caches: Mutex<BTreeSet<Digest>>,
+}
+
+/// Where a build is.
+#[derive(Clone, Copy)]
+struct Step<'a> {
+    stage: &'a Stage,
+    /// From 1, through all stages.
+    number: usize,
+    text: &'a str,
+}
+
+impl Build<'_> {
+    fn stage(&self, stage: &Stage, steps_done: usize) -> Result<State, BuildError> {
+        let at = |line, error| match error {
+            StepError::Store(source) => BuildError::Store(source),
+            error => BuildError::Line { file: self.inputs.file.clone(), line, problem: chain(&error) },
+        };
+        self.report(Step { stage, number: steps_done + 1, text: &stage.from.text }, false);
+        let base = match &stage.base {
+            Base::Scratch => State::scratch(&self.options.platform.clone().unwrap_or_default()),
+            Base::Stage(base) => self.states[base].clone(),
+            Base::Image(name) => State::over(self.inputs.images[name].config.clone(), self.inputs.images[name].layers.clone()),
+        };
+        let mut state = base.next_stage(&stage.reset).map_err(|error| at(stage.from.line, error.into()))?;
+        for (number, instruction) in (steps_done + 2..).zip(&stage.instructions) {
+            let step = Step { stage, number, text: &instruction.text };
+            let done = match &instruction.kind {
+                Kind::Copy(copy) => self.copy(copy, step, &mut state),
+                Kind::Run(run) => self.run(run, step, &mut state),
+                Kind::Workdir(path) => self.workdir(path, step, &mut state),
+                Kind::Set(setting) => self.set(setting, step, &mut state),
+                // it begins the next stage
+                Kind::From { .. } => Ok(()),
+            };
+            done.map_err(|error| at(instruction.line, error))?;
+        }
+        Ok(state)
+    }
+
+    fn set(&self, setting: &Setting, step: Step<'_>, state: &mut State) -> Result<(), StepError> {
+        self.report(step, false);
+        if matches!(setting, Setting::Healthcheck(check) if check.test != ["NONE"]) {
+            self.progress.report(Event::Notice { text: "HEALTHCHECK is kept in the image, but pods are asked by their probes".to_owned() });
+        }
+        configure(state, setting, Arguments { given: &self.options.args, global: &self.inputs.plan.global_args }, self.inputs.escape)?;
+        state.record(step.text, None);
+        Ok(())
+    }
+
+    /// The layer of a step that changes files: from the cache, or of what `change` does to the layers `below`. An unchanged tree makes none.
+    /// `inputs` is everything besides those layers that decides what the step makes.
+    fn layer(
+        &self,
+        step: Step<'_>,
+        state: &State,
+        below: &[Layer],
+        inputs: &Value,
+        change: impl FnOnce(&Scratch, &Workspace) -> Result<(), StepError>,
+    ) -> Result<Option<Layer>, StepError> {
+        let (lease, epoch) = (&self.inputs.lease, self.options.source_date_epoch);
+        let key = Digest::of(json!({ "version": 3, "below": chain_name(below), "inputs": inputs, "epoch": epoch }).to_string().as_bytes());
+        let cached = if self.options.no_cache { None } else { self.store.cached_step(&key, self.now, lease)? };
+        self.report(step, cached.is_some());
+        if let Some(cached) = cached {
+            return Ok(cached.layer);
+        }
+        let scratch = Scratch::new(self.store, lease)?;
+        let workspace = scratch.workspace("step", &self.unpacked(below)?)?;
+        change(&scratch, &workspace)?;
+        let options = LayerOptions { mtime_max: epoch, ..LayerOptions::default() };
+        let layer = commit_upper(self.store, &workspace.upper, &workspace.lower.lowerdirs(), options, lease)?;
+        let chain = chain_ids(&[&state.layers, layer.as_slice()].concat()).pop();
+        self.store.remember_step(&key, &CachedStep { layer: layer.clone(), chain })?;
+        Ok(layer)
+    }
+
+    /// The layers of the stage or image that a `from` of this stage names.
+    fn layers_of(&self, stage: &Stage, from: &str) -> Result<&[Layer], StepError> {
+        match stage.reads.get(from).ok_or_else(|| StepError::UnknownSource { from: from.to_owned() })? {
+            Base::Scratch => Ok(&[]),
+            Base::Stage(number) => Ok(&self.states[number].layers),
+            Base::Image(name) => Ok(&self.inputs.images[name].layers),
+        }
+    }
+
+    fn unpacked(&self, layers: &[Layer]) -> Result<RootfsLayers, StoreError> {
+        self.protect(layers)?;
+        self.store.unpack_layers(layers, self.progress)
+    }
+
+    fn finish(&self, state: &State) -> Result<Image, BuildError> {
+        self.protect(&state.layers)?;
+        // The same build has the same time, so that it has the same ID.
+        let timeless = Digest::of(state.finish("").to_string().as_bytes());
+        let created = match self.options.source_date_epoch {
+            Some(seconds) => jiff::Timestamp::from_second(seconds).unwrap_or_default(),
+            None => self.store.build_time(&timeless, self.now, self.options.no_cache)?,
+        };
+        let config = state.finish(&created.to_string()).to_string();
+        let config_digest = self.store.write_blob(config.as_bytes(), &self.inputs.lease)?;
+        let layers: Vec<Value> =
+            state.layers.iter().map(|layer| json!({ "mediaType": layer.media_type, "digest": layer.digest, "size": layer.size })).collect();
+        let manifest = json!({
+            "schemaVersion": 2, "mediaType": "application/vnd.oci.image.manifest.v1+json",
+            "config": { "mediaType": "application/vnd.oci.image.config.v1+json", "digest": config_digest, "size": config.len() },
+            "layers": layers,
+        });
+        let target = self.store.write_blob(manifest.to_string().as_bytes(), &self.inputs.lease)?;
+        self.store.unpack_layers(&state.layers, self.progress)?;
+        for tag in &self.options.tags {
+            self.store.set_and_claim(tag, &target, &self.inputs.lease)?;
+        }
+        let names = self.options.tags.iter().map(Reference::to_string).collect();
+        self.progress.report(Event::Done { digest: target.clone(), names });
+        match self.options.tags.first() {
+            Some(tag) => Ok(self.store.get(tag)?.ok_or(StoreError::MissingBlob { digest: target })?),
+            None => Ok(Image::clone(&*self.store.parse(&target)?)),
+        }
+    }
+
+    fn protect(&self, layers: &[Layer]) -> Result<(), StoreError> {
+        layers.iter().try_for_each(|layer| self.inputs.lease.protect(&layer.digest))
+    }
+
+    fn report(&self, Step { number, text, .. }: Step<'_>, cached: bool) {
+        self.progress.report(Event::Step { number, total: self.total, text: text.to_owned(), cached });
+    }
+}
+
+/// What stands for a list of layers in a cache key.
+fn chain_name(layers: &[Layer]) -> String {
+    chain_ids(layers).pop().map_or_else(|| "scratch".to_owned(), |chain| chain.to_string())
+}

@@ -1,0 +1,128 @@
+//! The lines of a Containerfile: parser directives, comments, continuations and heredocs. A line ends with LF or with CRLF, in heredocs too.
+
+use super::error::{InstructionError, ParseError};
+use crate::build::expand::{expand, split_words};
+use crate::build::instruction::Heredoc;
+
+/// Reads lines from the top.
+pub(super) struct Lines<'a> {
+    lines: Vec<&'a str>,
+    /// How many have been read.
+    at: usize,
+    escape: char,
+}
+
+/// The heredocs of one instruction.
+#[derive(Default)]
+pub(super) struct Heredocs {
+    pub(super) found: Vec<Heredoc>,
+    /// Their lines as they stand and their closing names, each after a line feed.
+    pub(super) text: String,
+}
+
+/// `<<NAME`, `<<-NAME`, `3<<"NAME"`.
+pub(super) struct Marker {
+    name: String,
+    strip_tabs: bool,
+    literal: bool,
+}
+
+impl<'a> Lines<'a> {
+    pub(super) fn new(text: &'a str, escape: char) -> Self {
+        Self { lines: text.lines().collect(), at: 0, escape }
+    }
+
+    /// The next instruction with its continuations, and the number of its first line.
+    pub(super) fn instruction(&mut self) -> Option<(usize, String)> {
+        let mut first = None;
+        let mut joined = String::new();
+        while let Some(line) = self.next() {
+            if line.trim_start().is_empty() || line.trim_start().starts_with('#') {
+                continue;
+            }
+            first.get_or_insert(self.at);
+            // an escape character that is escaped itself continues nothing
+            let continued = line.trim_end().strip_suffix(self.escape).filter(|before| !before.ends_with(self.escape));
+            joined.push_str(continued.unwrap_or(line));
+            if continued.is_none() {
+                break;
+            }
+        }
+        Some((first?, joined.trim().to_owned())).filter(|(_, text)| !text.is_empty())
+    }
+
+    /// The bodies of the heredocs that stand as words in these arguments.
+    pub(super) fn heredocs(&mut self, arguments: &str) -> Result<Heredocs, InstructionError> {
+        let mut heredocs = Heredocs::default();
+        // quotes that do not match are for the shell to complain about
+        for Marker { name, strip_tabs, literal } in words(arguments, '\\').unwrap_or_default().iter().filter_map(|word| marker(word)) {
+            let mut body = String::new();
+            loop {
+                let Some(line) = self.next() else { return Err(InstructionError::OpenHeredoc { name }) };
+                let stripped = if strip_tabs { line.trim_start_matches('\t') } else { line };
+                if stripped == name {
+                    break;
+                }
+                heredocs.text.extend(["\n", line]);
+                body.extend([stripped, "\n"]);
+            }
+            heredocs.text.extend(["\n", &name]);
+            heredocs.found.push(Heredoc { name, body, literal });
+        }
+        Ok(heredocs)
+    }
+
+    fn next(&mut self) -> Option<&'a str> {
+        let line = self.lines.get(self.at)?;
+        self.at += 1;
+        Some(line)
+    }
+}
+
+/// The words of a text. A heredoc's marker is one, even with blanks before its name, and so is `$((1 << 2))`, which shifts bits.
+pub(super) fn words(text: &str, escape: char) -> Result<Vec<String>, InstructionError> {
+    let mut words: Vec<String> = Vec::new();
+    let mut goes_on = false;
+    for word in split_words(text, escape)? {
+        let in_arithmetic = (goes_on || word.contains("$((") || word.starts_with("((")) && !word.contains("))");
+        let begins_marker = |last: &str| last.trim_start_matches(|c: char| c.is_ascii_digit()) == "<<";
+        match words.last_mut() {
+            Some(last) if goes_on || begins_marker(last) => last.push_str(&word),
+            _ => words.push(word),
+        }
+        goes_on = in_arithmetic;
+    }
+    Ok(words)
+}
+
+/// The heredoc that a word begins.
+pub(super) fn marker(word: &str) -> Option<Marker> {
+    let rest = word.trim_start_matches(|c: char| c.is_ascii_digit()).strip_prefix("<<")?;
+    let (strip_tabs, written) = rest.strip_prefix('-').map_or((false, rest), |rest| (true, rest));
+    let name = expand(written, '\\', &|name| Some(format!("${name}"))).ok()?;
+    let literal = name != written;
+    (!name.is_empty() && !name.contains('<')).then_some(Marker { name, strip_tabs, literal })
+}
+
+/// The escape character, after a look at all directives. They stand at the very top; the first line that is none ends them. `syntax` and `check`
+/// choose a front end and its warnings, and mean nothing here.
+pub(super) fn escape_directive(text: &str) -> Result<char, ParseError> {
+    let mut escape = '\\';
+    let mut seen = Vec::new();
+    for (number, line) in text.lines().enumerate() {
+        let Some((name, value)) = line.trim().strip_prefix('#').and_then(|rest| rest.split_once('=')) else { break };
+        let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
+        if value.is_empty() || !["syntax", "escape", "check"].contains(&name.as_str()) {
+            break;
+        }
+        let mistake = |problem| Err(ParseError { line: number + 1, problem });
+        match (name.as_str(), value) {
+            _ if seen.contains(&name) => return mistake(InstructionError::SecondDirective { name }),
+            ("escape", "`") => escape = '`',
+            ("escape", token) if token != "\\" => return mistake(InstructionError::EscapeToken { token: token.to_owned() }),
+            _ => {}
+        }
+        seen.push(name);
+    }
+    Ok(escape)
+}

@@ -1,0 +1,119 @@
+//! The platform that a stage is built for. Pure. Spec: OCI image-spec, image-index.md, "Platform Variants".
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde_json::Value;
+
+use crate::platform::Platform;
+
+/// Linux on some processor, in its usual spelling: `linux/x86_64` is `linux/amd64`, `linux/arm` is `linux/arm/v7`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct TargetPlatform {
+    pub(crate) architecture: String,
+    /// Empty for the architecture's basic one.
+    pub(crate) variant: String,
+}
+
+/// The text names no platform of Linux.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("cannot build for {text:?}: a platform is linux/ARCHITECTURE[/VARIANT], such as linux/arm64")]
+pub struct PlatformError {
+    text: String,
+}
+
+const ARCHITECTURES: &[&str] =
+    &["386", "amd64", "arm", "arm64", "loong64", "mips", "mips64", "mips64le", "mipsle", "ppc64", "ppc64le", "riscv64", "s390x"];
+
+impl TargetPlatform {
+    fn new(architecture: &str, variant: &str) -> Self {
+        let (architecture, variant) = match (architecture, variant.trim_start_matches('v')) {
+            ("i386", _) => ("386", ""),
+            ("x86_64" | "x86-64" | "amd64", "" | "1") => ("amd64", ""),
+            ("x86_64" | "x86-64", variant) => ("amd64", variant),
+            ("aarch64" | "arm64", "" | "8") => ("arm64", ""),
+            ("aarch64", variant) => ("arm64", variant),
+            ("armhf", _) | ("arm", "") => ("arm", "7"),
+            ("armel", _) => ("arm", "6"),
+            other => other,
+        };
+        Self { architecture: architecture.to_owned(), variant: if variant.is_empty() { String::new() } else { format!("v{variant}") } }
+    }
+
+    /// That of an image's configuration, or of an entry of an index; `None` if it is not Linux.
+    pub(crate) fn of(json: &Value) -> Option<Self> {
+        (json["os"] == "linux").then(|| Self::new(json["architecture"].as_str().unwrap_or(""), json["variant"].as_str().unwrap_or("")))
+    }
+
+    /// Of an index's entries the one for the newest variant that runs on this one.
+    pub(crate) fn choose<'a>(&self, entries: &'a [Value]) -> Option<&'a Value> {
+        let known = entries.iter().rev().filter_map(|entry| Some((Self::of(&entry["platform"])?, entry)));
+        let fitting = known.filter(|(platform, _)| platform.architecture == self.architecture && platform.variant <= self.variant);
+        fitting.max_by(|a, b| a.0.cmp(&b.0)).map(|(_, entry)| entry)
+    }
+
+    /// The arguments that describe it, for the prefixes `BUILD` and `TARGET`.
+    pub(crate) fn args(&self, prefix: &str) -> impl Iterator<Item = (String, String)> {
+        let whole = self.to_string();
+        let values = [("PLATFORM", &*whole), ("OS", "linux"), ("OSVERSION", ""), ("ARCH", &self.architecture), ("VARIANT", &self.variant)];
+        values.map(|(name, value)| (format!("{prefix}{name}"), value.to_owned())).into_iter()
+    }
+}
+
+/// This machine's.
+impl Default for TargetPlatform {
+    fn default() -> Self {
+        Self::new(&Platform::of_this_machine().architecture, "")
+    }
+}
+
+impl FromStr for TargetPlatform {
+    type Err = PlatformError;
+
+    fn from_str(text: &str) -> Result<Self, PlatformError> {
+        let lower = text.to_ascii_lowercase();
+        let platform = match lower.split('/').collect::<Vec<_>>()[..] {
+            ["linux"] => Some(Self::default()),
+            ["linux", architecture] | [architecture] => Some(Self::new(architecture, "")),
+            ["linux", architecture, variant] if variant.chars().all(|c| c.is_ascii_alphanumeric() || c == '.') => {
+                Some(Self::new(architecture, variant))
+            }
+            _ => None,
+        };
+        platform.filter(|platform| ARCHITECTURES.contains(&&*platform.architecture)).ok_or_else(|| PlatformError { text: text.to_owned() })
+    }
+}
+
+impl fmt::Display for TargetPlatform {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "linux/{}{}{}", self.architecture, if self.variant.is_empty() { "" } else { "/" }, self.variant)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn platforms_have_one_spelling() {
+        for (text, expected) in
+            [("linux/x86_64", "linux/amd64"), ("ARM64", "linux/arm64"), ("linux/arm64/v8", "linux/arm64"), ("linux/arm", "linux/arm/v7")]
+        {
+            assert_eq!(text.parse::<TargetPlatform>().unwrap().to_string(), expected);
+        }
+        for wrong in ["", "windows/amd64", "linux/z80", "linux/amd64,linux/arm64"] {
+            assert!(wrong.parse::<TargetPlatform>().is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn the_newest_variant_that_runs_is_chosen() {
+        let entries = [("arm", "v5"), ("arm", "v7"), ("arm64", "v8")]
+            .map(|(architecture, variant)| json!({ "platform": { "os": "linux", "architecture": architecture, "variant": variant } }));
+        for (text, expected) in [("linux/arm/v6", Some(0)), ("linux/arm", Some(1)), ("linux/arm64", Some(2)), ("linux/s390x", None)] {
+            assert_eq!(text.parse::<TargetPlatform>().unwrap().choose(&entries), expected.map(|at| &entries[at]), "{text}");
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! What a source of ADD names if it is no path. Pure. Spec: the Dockerfile reference, "ADD", and Docker's "Git URL fragments and queries".
+
+use reqwest::Url;
+
+use crate::build::mount::boolean;
+use crate::build::secret::Secret;
+
+#[derive(Debug)]
+pub(crate) enum Address {
+    File(Url),
+    Repository(Repository),
+}
+
+#[derive(Debug)]
+pub(crate) struct Repository {
+    /// What `git` is given: without credentials of HTTP, and never like an option.
+    pub(crate) remote: String,
+    /// `NAME:PASSWORD` that stood in the address.
+    pub(crate) credentials: Option<Secret>,
+    /// A branch, a tag, any other reference or a commit; never like an option. Empty for the default branch.
+    pub(crate) reference: String,
+    /// The directory in it that is taken.
+    pub(crate) directory: String,
+    /// How the commit's id must begin.
+    pub(crate) checksum: Option<String>,
+    pub(crate) keep_git_dir: Option<bool>,
+    pub(crate) submodules: bool,
+}
+
+/// What is wrong with an address. The address itself is not repeated: it may hold a password.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum AddressError {
+    #[error("invalid address: {problem}")]
+    Url { problem: String },
+    #[error("addresses that begin with {scheme}:// are not supported: use https, http, git or ssh")]
+    Scheme { scheme: String },
+    #[error("invalid git reference {name:?}")]
+    Reference { name: String },
+    #[error("invalid query {key:?} in the address of a repository")]
+    Query { key: String },
+    #[error("the address of a repository gives {what} twice, and not the same")]
+    Conflict { what: &'static str },
+}
+
+impl Address {
+    /// `None` of a path.
+    pub(crate) fn parse(text: &str) -> Result<Option<Self>, AddressError> {
+        let is_name = |name: &str| !name.is_empty() && name.chars().all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c));
+        let invalid = |problem: String| AddressError::Url { problem };
+        let (rest, fragment) = text.split_once('#').unwrap_or((text, ""));
+        let (remote, query) = rest.split_once('?').unwrap_or((rest, ""));
+        let Some((scheme, _)) = text.split_once("://").filter(|(scheme, _)| is_name(scheme)) else {
+            // git@github.com:team/project.git
+            return match remote.split_once(':').and_then(|(login, _)| login.split_once('@')) {
+                Some((user, host)) if !is_name(user) || !is_name(host) => Ok(None),
+                Some((user, host)) if user.starts_with('-') || host.starts_with('-') => Err(invalid("a name begins with -".to_owned())),
+                Some(_) => repository(remote.to_owned(), None, query, fragment),
+                None => Ok(None),
+            };
+        };
+        let mut url = Url::parse(text).map_err(|error| invalid(error.to_string()))?;
+        let mut credentials = None;
+        match url.scheme() {
+            "http" | "https" if !url.path().ends_with(".git") => return Ok(Some(Self::File(url))),
+            "http" | "https" if !url.username().is_empty() || url.password().is_some() => {
+                credentials = Some(Secret::new(decode(&format!("{}:{}", url.username(), url.password().unwrap_or_default()))));
+                url = shown(&url);
+            }
+            "http" | "https" | "git" | "ssh" => {}
+            _ => return Err(AddressError::Scheme { scheme: scheme.to_owned() }),
+        }
+        if url.username().starts_with('-') || url.host_str().is_none_or(|host| host.starts_with('-')) {
+            return Err(invalid("it has no host, or a name begins with -".to_owned()));
+        }
+        // SSH takes no password from an address
+        let _has_a_host = url.set_password(None);
+        url.set_query(None);
+        url.set_fragment(None);
+        repository(url.into(), credentials, query, fragment)
+    }
+}
+
+/// An address without the parts in which people keep secrets.
+pub(crate) fn shown(url: &Url) -> Url {
+    let mut url = url.clone();
+    let _has_a_host = (url.set_username(""), url.set_password(None));
+    url.set_query(None);
+    url.set_fragment(None);
+    url
+}
+
+/// The name that a downloaded file gets in a directory.
+pub(crate) fn file_name(url: &Url) -> String {
+    let path = String::from_utf8_lossy(&decode(url.path())).into_owned();
+    let name = path.trim_end_matches('/').rsplit('/').next().filter(|name| !["", ".", ".."].contains(name));
+    name.unwrap_or("__unnamed__").to_owned()
+}
+
+/// Sets what was not set yet.
+pub(crate) fn agree<T: PartialEq>(slot: &mut Option<T>, value: Option<T>, what: &'static str) -> Result<(), AddressError> {
+    match (&slot, value) {
+        (Some(old), Some(new)) if *old != new => return Err(AddressError::Conflict { what }),
+        (None, value) => *slot = value,
+        _ => {}
+    }
+    Ok(())
+}
+
+/// The fragment is `REFERENCE:DIRECTORY`; the query says the same and more in words.
+fn repository(remote: String, credentials: Option<Secret>, query: &str, fragment: &str) -> Result<Option<Address>, AddressError> {
+    let fragment = String::from_utf8_lossy(&decode(fragment)).into_owned();
+    let (reference, directory) = fragment.split_once(':').unwrap_or((&fragment, ""));
+    let [mut reference, mut directory] = [reference, directory].map(|text| (!text.is_empty()).then(|| text.to_owned()));
+    let (mut checksum, mut keep_git_dir, mut submodules) = (None, None, true);
+    for (key, value) in serde_urlencoded::from_str::<Vec<(String, String)>>(query).unwrap_or_default() {
+        let switch = if value.is_empty() { Some(true) } else { boolean(&value) };
+        let below = |prefix: &str| Some(format!("{prefix}{}", value.strip_prefix(prefix).unwrap_or(&value)));
+        match (key.as_str(), switch) {
+            ("keep-git-dir", Some(on)) => keep_git_dir = Some(on),
+            ("submodules", Some(on)) => submodules = on,
+            // a commit is always fetched by its id, and files always have its time
+            ("fetch-by-commit", Some(_)) => {}
+            ("mtime", _) if value == "commit" || value == "checkout" => {}
+            _ if value.is_empty() => return Err(AddressError::Query { key }),
+            ("ref", _) => agree(&mut reference, below(""), "a reference")?,
+            ("branch", _) => agree(&mut reference, below("refs/heads/"), "a reference")?,
+            ("tag", _) => agree(&mut reference, below("refs/tags/"), "a reference")?,
+            ("subdir", _) => agree(&mut directory, below(""), "a directory")?,
+            ("checksum" | "commit", _) => agree(&mut checksum, below(""), "a checksum")?,
+            _ => return Err(AddressError::Query { key }),
+        }
+    }
+    let (reference, directory) = (reference.unwrap_or_default(), directory.unwrap_or_default());
+    // Spec: git-check-ref-format(1). With these signs it would be an option, a pattern or a refspec.
+    if reference.starts_with(['-', '+']) || reference.contains(|c: char| c.is_control() || " ~^:?*[\\".contains(c)) {
+        return Err(AddressError::Reference { name: reference });
+    }
+    Ok(Some(Address::Repository(Repository { remote, credentials, reference, directory, checksum, keep_git_dir, submodules })))
+}
+
+/// Undoes `%20`.
+fn decode(text: &str) -> Vec<u8> {
+    let mut pieces = text.split('%');
+    let mut bytes = pieces.next().unwrap_or_default().as_bytes().to_vec();
+    for piece in pieces {
+        match piece.split_at_checked(2).and_then(|(digits, rest)| Some((hex::decode(digits).ok()?, rest))) {
+            Some((byte, rest)) => bytes.extend(byte.into_iter().chain(rest.bytes())),
+            None => bytes.extend(b"%".iter().chain(piece.as_bytes())),
+        }
+    }
+    bytes
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn read(text: &str) -> String {
+        match Address::parse(text) {
+            Ok(None) => "path".to_owned(),
+            Ok(Some(Address::File(url))) => format!("file {} as {}", shown(&url), file_name(&url)),
+            Ok(Some(Address::Repository(found))) => format!("git {} {} {}", found.remote, found.reference, found.directory),
+            Err(error) => error.to_string(),
+        }
+    }
+
+    #[test]
+    fn paths_files_and_repositories_are_told_apart() {
+        for (text, expected) in [
+            ("node_modules/@types/a:b", "path"),
+            ("github.com/a/b", "path"),
+            ("https://u:p@h.test/a%20b%.tgz?token=1", "file https://h.test/a%20b%.tgz as a b%.tgz"),
+            ("http://h.test/a%2F..", "file http://h.test/a%2F.. as __unnamed__"),
+            ("https://u:p@h.test/a.git#v1:docs/x", "git https://h.test/a.git v1 docs/x"),
+            ("git@h.test:a/b.git?branch=main&subdir=d", "git git@h.test:a/b.git refs/heads/main d"),
+            ("ssh://git@h.test:22/a#pull/1/head", "git ssh://git@h.test:22/a pull/1/head "),
+            ("git://h.test/a?tag=1#2", "the address of a repository gives a reference twice, and not the same"),
+            ("git://h.test/a?depth=1", "invalid query \"depth\" in the address of a repository"),
+            ("git://h.test/a#--quiet", "invalid git reference \"--quiet\""),
+            ("git@-h:a", "invalid address: a name begins with -"),
+            ("file:///a.git", "addresses that begin with file:// are not supported: use https, http, git or ssh"),
+        ] {
+            assert_eq!(read(text), expected);
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn nothing_becomes_an_option_or_leaves_its_directory(text in "(https://h/|ssh://|git@h:|-a@h:)(-|a|\\.git|\\.|/|@|:|#|\\?ref=|%2d|%2f|%|\u{e9}){0,8}") {
+            match Address::parse(&text) {
+                Ok(Some(Address::Repository(found))) => prop_assert!(!found.remote.starts_with('-') && !found.reference.starts_with('-')),
+                Ok(Some(Address::File(url))) => prop_assert!(!file_name(&url).contains('/') && file_name(&url) != ".."),
+                _ => {}
+            }
+        }
+    }
+}

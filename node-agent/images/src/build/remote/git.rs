@@ -1,0 +1,173 @@
+//! ADD of a repository, by this machine's `git`. It runs without the settings of the machine and its user, so that a build gives the same files
+//! everywhere.
+
+use std::collections::BTreeMap;
+use std::ffi::OsStr;
+use std::io;
+use std::os::unix::ffi::OsStrExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use nix::sys::stat::{Mode, umask};
+use reqwest::Url;
+
+use super::address::Repository;
+use super::{HeaderError, authorization, basic};
+use crate::build::overlay::isolated;
+use crate::build::secret::Secret;
+
+/// A host that is known must have its key; a new one is believed, and not remembered.
+const SSH: &str =
+    "ssh -o BatchMode=yes -o LogLevel=ERROR -o StrictHostKeyChecking=accept-new -o 'UserKnownHostsFile=/dev/null ~/.ssh/known_hosts'";
+const ENVIRONMENT: [(&str, &str); 8] = [
+    ("GIT_CONFIG_NOSYSTEM", "1"),
+    ("GIT_CONFIG_GLOBAL", "/dev/null"),
+    ("GIT_TERMINAL_PROMPT", "0"),
+    // for submodules too, whose addresses the repository chooses
+    ("GIT_ALLOW_PROTOCOL", "https:http:git:ssh"),
+    ("GIT_SSH_COMMAND", SSH),
+    ("GIT_HTTP_LOW_SPEED_LIMIT", "1"),
+    ("GIT_HTTP_LOW_SPEED_TIME", "120"),
+    ("LC_ALL", "C"),
+];
+/// What it needs of our environment to reach a server.
+const INHERITED: [&str; 9] =
+    ["PATH", "HTTP_PROXY", "HTTPS_PROXY", "ALL_PROXY", "NO_PROXY", "SSL_CERT_FILE", "SSL_CERT_DIR", "GIT_SSL_CAINFO", "GIT_SSL_CAPATH"];
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum GitError {
+    #[error("run git, which ADD of a repository needs on this machine")]
+    Start(#[from] io::Error),
+    #[error("git {verb}: {said}")]
+    Failed { verb: String, said: String },
+    #[error("the repository has no branch or tag {name:?}")]
+    NoReference { name: String },
+    #[error("expected checksum to match {expected}, got {found}")]
+    Mismatch { expected: String, found: String },
+    #[error(transparent)]
+    Header(#[from] HeaderError),
+}
+
+/// What a reference leads to.
+#[derive(Debug, PartialEq, Eq, serde::Serialize)]
+pub(crate) struct Revision {
+    commit: String,
+    /// The branch or tag in full, if it is one.
+    name: Option<String>,
+    /// The id of an annotated tag itself.
+    tag: Option<String>,
+}
+
+/// A repository, and a directory for its files.
+pub(crate) struct Git {
+    pub(crate) repository: Repository,
+    pub(crate) directory: PathBuf,
+    /// Handed over in the environment: other users see arguments, and files might end in the image.
+    settings: Vec<(String, Secret)>,
+    agent: Option<PathBuf>,
+}
+
+impl Git {
+    pub(crate) fn new(
+        repository: Repository,
+        directory: PathBuf,
+        secrets: &BTreeMap<String, Secret>,
+        agent: Option<PathBuf>,
+    ) -> Result<Self, GitError> {
+        let plain = [("core.logAllRefUpdates", "false"), ("init.templateDir", ""), ("gc.auto", "0"), ("maintenance.auto", "false")];
+        let mut settings: Vec<_> = plain.map(|(key, value)| (key.to_owned(), Secret::new(value))).into();
+        if let Some(url) = Url::parse(&repository.remote).ok().filter(|url| url.scheme().starts_with("http")) {
+            let given = |suffix: &str| {
+                let token = |token: &[u8]| basic(&[b"x-access-token:", token].concat());
+                authorization(secrets, &format!("GIT_AUTH_HEADER{suffix}"), <[u8]>::to_vec)
+                    .or_else(|| authorization(secrets, &format!("GIT_AUTH_TOKEN{suffix}"), token))
+            };
+            let given = given(&format!(".{}", url.authority())).or_else(|| given("")).transpose()?;
+            let written = repository.credentials.as_ref().map(|credentials| basic(credentials.reveal()));
+            if let Some(header) = written.or(given.map(|header| header.as_bytes().to_vec())) {
+                let site = url.origin().ascii_serialization();
+                settings.push((format!("http.{site}/.extraHeader"), Secret::new([&b"Authorization: "[..], &header].concat())));
+                // git would take the header along to another host
+                settings.push((format!("http.{site}/.followRedirects"), Secret::new("false")));
+            }
+        }
+        Ok(Self { repository, directory, settings, agent })
+    }
+
+    /// Asks the server what the reference is now, and compares that with the checksum.
+    pub(crate) fn resolve(&self) -> Result<Revision, GitError> {
+        let Repository { remote, reference, checksum, .. } = &self.repository;
+        let wanted = if reference.is_empty() { "HEAD" } else { reference };
+        let revision = match is_id(wanted) {
+            true => Revision { commit: wanted.to_owned(), name: None, tag: None },
+            false => {
+                let listed = self.run(&["ls-remote", "--", remote, wanted, &format!("{wanted}^{{}}")])?;
+                choose(&listed, wanted).ok_or_else(|| GitError::NoReference { name: wanted.to_owned() })?
+            }
+        };
+        match checksum {
+            Some(expected) if !revision.tag.iter().chain([&revision.commit]).any(|id| id.starts_with(expected)) => {
+                Err(GitError::Mismatch { expected: expected.clone(), found: revision.commit })
+            }
+            _ => Ok(revision),
+        }
+    }
+
+    /// Puts the revision's files into the directory. Returns the commit's time in seconds since 1970.
+    pub(crate) fn check_out(&self, Revision { commit, name, .. }: &Revision) -> Result<i64, GitError> {
+        let format = if commit.len() == 64 { "--object-format=sha256" } else { "--object-format=sha1" };
+        self.run(&["init", "--quiet", format])?;
+        self.run(&["remote", "add", "--", "origin", &self.repository.remote])?;
+        let fetch = ["fetch", "--quiet", "--update-head-ok"];
+        // with its name, for `git describe` in a kept `.git`
+        let wanted = name.as_ref().map_or_else(|| commit.clone(), |name| format!("+{name}:{name}"));
+        if self.run(&[&fetch[..], &["--depth=1", "--no-tags", "--", "origin", &wanted]].concat()).is_err() {
+            // not every server gives a part of the history, or a commit by its id
+            let all = if name.is_some() { &wanted } else { "+refs/heads/*:refs/remotes/origin/*" };
+            self.run(&[&fetch[..], &["--tags", "--", "origin", all]].concat())?;
+        }
+        self.run(&["checkout", "--quiet", "--force", "--detach", commit, "--"])?;
+        if self.repository.submodules && self.directory.join(".gitmodules").exists() {
+            self.run(&["submodule", "--quiet", "update", "--init", "--recursive"])?;
+        }
+        Ok(self.run(&["log", "-1", "--format=%ct"])?.trim().parse().unwrap_or(0))
+    }
+
+    fn run(&self, args: &[&str]) -> Result<String, GitError> {
+        let mut command = Command::new("git");
+        command.args(args).current_dir(&self.directory).stdin(Stdio::null()).env_clear().envs(ENVIRONMENT);
+        command.envs(std::env::vars_os().filter(|(key, _)| INHERITED.iter().any(|name| key.eq_ignore_ascii_case(name))));
+        // the data directory may lie in a repository
+        command.env("GIT_CEILING_DIRECTORIES", self.directory.parent().unwrap_or(Path::new("/")));
+        command.envs(self.agent.iter().map(|socket| ("SSH_AUTH_SOCK", socket)));
+        command.env("GIT_CONFIG_COUNT", self.settings.len().to_string());
+        for (number, (key, value)) in self.settings.iter().enumerate() {
+            command
+                .env(format!("GIT_CONFIG_KEY_{number}"), key)
+                .env(format!("GIT_CONFIG_VALUE_{number}"), OsStr::from_bytes(value.reveal()));
+        }
+        let output = isolated(|_own_umask| {
+            umask(Mode::from_bits_truncate(0o022));
+            command.output()
+        })??;
+        match output.status.success() {
+            true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),
+            false => Err(GitError::Failed { verb: args[0].to_owned(), said: String::from_utf8_lossy(&output.stderr).trim().to_owned() }),
+        }
+    }
+}
+
+fn is_id(text: &str) -> bool {
+    [40, 64].contains(&text.len()) && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// The reference among the lines of `git ls-remote`, which has all whose names end so. A branch goes before a tag.
+fn choose(listed: &str, wanted: &str) -> Option<Revision> {
+    let id_of = |name: &str| listed.lines().filter_map(|line| line.split_once('\t')).find(|(id, other)| *other == name && is_id(id));
+    ["", "refs/", "refs/heads/", "refs/tags/"].iter().find_map(|prefix| {
+        let (id, name) = id_of(&format!("{prefix}{wanted}"))?;
+        let peeled = id_of(&format!("{name}^{{}}")).map(|(commit, _)| commit.to_owned());
+        let tag = peeled.is_some().then(|| id.to_owned());
+        Some(Revision { commit: peeled.unwrap_or_else(|| id.to_owned()), name: name.starts_with("refs/").then(|| name.to_owned()), tag })
+    })
+}

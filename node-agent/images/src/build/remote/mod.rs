@@ -1,0 +1,35 @@
+//! Sources of ADD that are somewhere else: files behind a URL, and Git repositories.
+
+pub(crate) mod address;
+pub(crate) mod git;
+pub(crate) mod http;
+
+use std::collections::BTreeMap;
+
+use base64::Engine as _;
+use reqwest::header::HeaderValue;
+
+use super::secret::Secret;
+
+/// A secret cannot be sent as a header.
+#[derive(Debug, thiserror::Error)]
+#[error("secret {id} cannot be a header of HTTP: it has several lines, or control characters")]
+pub(crate) struct HeaderError {
+    id: String,
+}
+
+/// `Authorization` from a secret, if it was given. `header` makes the header's value of the secret's.
+fn authorization(secrets: &BTreeMap<String, Secret>, id: &str, header: fn(&[u8]) -> Vec<u8>) -> Option<Result<HeaderValue, HeaderError>> {
+    // a file ends with a line feed
+    let value = HeaderValue::from_bytes(&header(secrets.get(id)?.reveal().trim_ascii()));
+    let hidden = |mut value: HeaderValue| {
+        value.set_sensitive(true);
+        value
+    };
+    Some(value.map(hidden).map_err(|_invalid| HeaderError { id: id.to_owned() }))
+}
+
+/// `NAME:PASSWORD` as the value of `Authorization`.
+fn basic(credentials: &[u8]) -> Vec<u8> {
+    format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(credentials)).into_bytes()
+}

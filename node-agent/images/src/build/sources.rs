@@ -1,0 +1,298 @@
+//! The files that a COPY, an ADD or a mount takes from the context or from another stage.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::MetadataExt;
+use std::path::{Path, PathBuf};
+
+use nix::fcntl::{OFlag, OpenHow, ResolveFlag, open};
+use nix::sys::stat::Mode;
+use sha2::{Digest as _, Sha256};
+use trierarch_runtime::resolve::open_below;
+
+use super::glob::{self, Glob, GlobError};
+use super::ignore::Ignore;
+use super::layer::image_attributes;
+use crate::bounds::DEPTH_MAX;
+use crate::digest::Digest;
+use crate::tree::TreePath;
+
+/// A file, or a directory whose content is taken.
+#[derive(Debug)]
+pub(crate) struct Source {
+    /// Its name in a destination that is a directory.
+    pub(crate) name: String,
+    pub(crate) meta: fs::Metadata,
+    /// Itself, or what is in it, parents first.
+    pub(crate) entries: Vec<SourceEntry>,
+    /// It is extracted if it is an archive.
+    pub(crate) unpack: bool,
+    /// The time of all its entries, in place of their own (seconds since 1970).
+    pub(crate) mtime: Option<i64>,
+}
+
+#[derive(Debug)]
+pub(crate) struct SourceEntry {
+    /// Relative to the source; empty for a source that is a file.
+    pub(crate) name: PathBuf,
+    pub(crate) path: PathBuf,
+    pub(crate) meta: fs::Metadata,
+    /// A directory that is taken only because something in it is.
+    pub(crate) on_the_way: bool,
+}
+
+/// Why sources cannot be found.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SourceError {
+    #[error(transparent)]
+    Pattern(#[from] GlobError),
+    #[error("{name}")]
+    List { name: String, source: io::Error },
+    #[error("failed to calculate checksum of {pattern:?}: not found")]
+    NotFound { pattern: String },
+}
+
+/// A directory that sources are looked for in. No link leads out of it.
+#[derive(Clone, Copy)]
+pub(crate) struct Finder<'a> {
+    pub(crate) root: &'a Path,
+    /// What is not there, by its path from the root.
+    pub(crate) ignore: &'a Ignore,
+    /// What is not taken, by its path from the source.
+    pub(crate) exclude: &'a Ignore,
+}
+
+/// The pattern of a source with `--parents`.
+struct Include {
+    whole: Glob,
+    /// Its names as far as the first `**`: they tell which directories are worth a look.
+    names: Vec<Glob>,
+    any_depth: bool,
+}
+
+struct Walk<'a> {
+    finder: Finder<'a>,
+    include: Option<&'a Include>,
+    entries: Vec<SourceEntry>,
+}
+
+impl Finder<'_> {
+    /// What a pattern stands for, sorted. Wildcards may fit nothing, but the directory that they are in must be there.
+    pub(crate) fn matching(self, pattern: &str) -> Result<Vec<Source>, SourceError> {
+        let parts = parts(pattern);
+        let (fixed, wild) = parts.split_at(parts.iter().position(|part| glob::is_pattern(part)).unwrap_or(parts.len()));
+        let not_found = || SourceError::NotFound { pattern: pattern.to_owned() };
+        let mut names = vec![fixed.join("/")];
+        if wild.is_empty() {
+            return Ok(vec![self.source(&names[0], None)?.ok_or_else(not_found)?]);
+        }
+        resolve(self.root, &names[0]).ok_or_else(not_found)?;
+        for part in wild {
+            let glob = Glob::name(part)?;
+            names = names.iter().map(|name| self.children(name, &glob)).collect::<Result<Vec<_>, _>>()?.concat();
+        }
+        let found = names.iter().filter_map(|name| self.source(name, None).transpose()).collect::<Result<Vec<_>, _>>()?;
+        Ok(found.into_iter().filter(|source| source.meta.is_dir() || !self.exclude.hides(&source.name)).collect())
+    }
+
+    /// The one source at this path, in which nothing is a wildcard.
+    pub(crate) fn exactly(self, path: &str) -> Result<Source, SourceError> {
+        self.source(&parts(path).join("/"), None)?.ok_or_else(|| SourceError::NotFound { pattern: path.to_owned() })
+    }
+
+    /// What a pattern stands for, with the directories above it as far as the root, or as a `/./` in the pattern.
+    pub(crate) fn with_parents(self, pattern: &str) -> Result<Vec<Source>, SourceError> {
+        let (top, below) = pattern.split_once("/./").unwrap_or(("", pattern));
+        let parts = parts(below);
+        if parts.is_empty() {
+            return self.matching(top);
+        }
+        let fixed = parts.iter().position(|part| part.contains("**"));
+        let names = parts[..fixed.unwrap_or(parts.len())].iter().map(|part| Glob::name(part)).collect::<Result<_, _>>()?;
+        let include = Include { whole: Glob::path(&parts.join("/"))?, names, any_depth: fixed.is_some() };
+        let mut tops = vec![String::new()];
+        for part in self::parts(top) {
+            let glob = Glob::name(&part)?;
+            tops = tops.iter().map(|name| self.children(name, &glob)).collect::<Result<Vec<_>, _>>()?.concat();
+        }
+        let found = tops.iter().filter_map(|top| self.source(top, Some(&include)).transpose()).collect::<Result<Vec<_>, _>>()?;
+        if !glob::is_pattern(pattern) && found.iter().all(|source| source.entries.is_empty()) && !self.exclude.hides(&parts.join("/")) {
+            return Err(SourceError::NotFound { pattern: pattern.to_owned() });
+        }
+        Ok(found)
+    }
+
+    fn source(self, name: &str, include: Option<&Include>) -> Result<Option<Source>, SourceError> {
+        let list = |source| SourceError::List { name: name.to_owned(), source };
+        let (Some(root), Some(path)) = (resolve(self.root, ""), resolve(self.root, name)) else { return Ok(None) };
+        // a link does not show what is ignored
+        let real = path.strip_prefix(root).unwrap_or(Path::new(name)).to_string_lossy().into_owned();
+        let hides = |name: &str| !name.is_empty() && self.ignore.hides(name);
+        let hidden = hides(name) || hides(&real);
+        let meta = fs::symlink_metadata(&path).map_err(list)?;
+        let mut walk = Walk { finder: self, include, entries: Vec::new() };
+        if meta.is_dir() && (!hidden || (self.ignore.has_exceptions() && real == name)) {
+            walk.directory(&path, Path::new(""), Path::new(&real), include.is_none()).map_err(list)?;
+        } else if !hidden {
+            walk.entries.push(SourceEntry { name: PathBuf::new(), path, meta: meta.clone(), on_the_way: false });
+        }
+        let name = name.rsplit('/').next().unwrap_or_default().to_owned();
+        Ok((!hidden || !walk.entries.is_empty()).then_some(Source { name, meta, entries: walk.entries, unpack: false, mtime: None }))
+    }
+
+    /// The paths in a directory whose last name fits, sorted.
+    fn children(self, name: &str, glob: &Glob) -> Result<Vec<String>, SourceError> {
+        let Some(directory) = resolve(self.root, name).filter(|path| path.is_dir()) else { return Ok(Vec::new()) };
+        let children = sorted_names(&directory).map_err(|source| SourceError::List { name: name.to_owned(), source })?;
+        let fitting = children.iter().filter_map(|child| child.to_str()).filter(|child| glob.fits(child));
+        Ok(fitting.map(|child| if name.is_empty() { child.to_owned() } else { format!("{name}/{child}") }).collect())
+    }
+}
+
+impl Walk<'_> {
+    /// Lists a directory's content, parents first, sorted. It is `name` in the source and `full` from the root.
+    fn directory(&mut self, path: &Path, name: &Path, full: &Path, included: bool) -> io::Result<()> {
+        let depth = name.components().count();
+        if depth > DEPTH_MAX {
+            return Err(io::Error::other(format!("there are more than {DEPTH_MAX} directories in each other")));
+        }
+        let Finder { ignore, exclude, .. } = self.finder;
+        for child in sorted_names(path)? {
+            let (path, name, full) = (path.join(&child), name.join(&child), full.join(&child));
+            let (hidden, excluded) = (ignore.hides(&full.to_string_lossy()), exclude.hides(&name.to_string_lossy()));
+            let included = included || self.include.is_some_and(|include| include.whole.fits(&name.to_string_lossy()));
+            let leads_on =
+                |include: &Include| include.names.get(depth).map_or(include.any_depth, |glob| glob.fits(&child.to_string_lossy()));
+            let may_hold_some = (!hidden || ignore.has_exceptions())
+                && (!excluded || exclude.has_exceptions())
+                && (included || self.include.is_some_and(leads_on));
+            if !may_hold_some {
+                continue;
+            }
+            let meta = fs::symlink_metadata(&path)?;
+            let (is_dir, before) = (meta.is_dir(), self.entries.len());
+            self.entries.push(SourceEntry { name: name.clone(), path: path.clone(), meta, on_the_way: excluded || !included });
+            if is_dir {
+                self.directory(&path, &name, &full, included)?;
+            }
+            if (hidden || excluded || !included) && self.entries.len() == before + 1 {
+                self.entries.pop();
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A digest of names, kinds, modes, attributes, hard links and content; not of times, which a checkout changes.
+pub(crate) fn digest_of(sources: &[Source]) -> Result<Digest, SourceError> {
+    let mut hasher = Sha256::new();
+    for source in sources {
+        hasher.update(format!("{}\0{:o}\0", source.name, source.meta.mode()));
+        let mut first_names = HashMap::new();
+        for (number, entry) in source.entries.iter().enumerate() {
+            let first = *first_names.entry((entry.meta.dev(), entry.meta.ino())).or_insert(number);
+            hash(entry, first, &mut hasher).map_err(|source| SourceError::List { name: entry.path.display().to_string(), source })?;
+        }
+        hasher.update([0xff]);
+    }
+    Ok(Digest::from_hasher(hasher))
+}
+
+fn hash(SourceEntry { name, path, meta, on_the_way }: &SourceEntry, first_name: usize, hasher: &mut Sha256) -> io::Result<()> {
+    let (bytes, attributes) = (if meta.is_dir() { 0 } else { meta.len() }, image_attributes(path)?);
+    hasher.update(name.as_os_str().as_bytes());
+    hasher.update(format!("\0{:o} {bytes} {} {first_name} {on_the_way} {attributes:?}\0", meta.mode(), meta.rdev()));
+    if meta.is_symlink() {
+        hasher.update(fs::read_link(path)?.as_os_str().as_bytes());
+    } else if meta.is_file() {
+        io::copy(&mut io::BufReader::with_capacity(1 << 17, File::open(path)?), hasher)?;
+    }
+    Ok(())
+}
+
+/// The names in a path; nothing is above the root.
+fn parts(path: &str) -> Vec<String> {
+    TreePath::clamp(path.as_bytes()).to_path().to_string_lossy().split('/').filter(|part| *part != ".").map(str::to_owned).collect()
+}
+
+fn sorted_names(directory: &Path) -> io::Result<Vec<std::ffi::OsString>> {
+    let mut names = fs::read_dir(directory)?.map(|entry| entry.map(|entry| entry.file_name())).collect::<Result<Vec<_>, _>>()?;
+    names.sort();
+    Ok(names)
+}
+
+/// Where a name leads to, links followed inside the root only.
+pub(crate) fn resolve(root: &Path, name: &str) -> Option<PathBuf> {
+    let base = open(root, OFlag::O_PATH | OFlag::O_DIRECTORY | OFlag::O_CLOEXEC, Mode::empty()).ok()?;
+    let how =
+        OpenHow::new().flags(OFlag::O_PATH | OFlag::O_CLOEXEC).resolve(ResolveFlag::RESOLVE_IN_ROOT | ResolveFlag::RESOLVE_NO_MAGICLINKS);
+    let found = open_below(&base, if name.is_empty() { "." } else { name }, how).ok()?;
+    fs::read_link(format!("/proc/self/fd/{}", found.as_raw_fd())).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(sources: &[Source]) -> Vec<String> {
+        sources
+            .iter()
+            .flat_map(|source| source.entries.iter().map(move |entry| format!("{}:{}", source.name, entry.name.display())))
+            .collect()
+    }
+
+    fn context() -> tempfile::TempDir {
+        let context = tempfile::Builder::new().prefix("tritest-context-").tempdir().unwrap();
+        for (name, content) in [("a.txt", "a"), ("b.txt", "b"), ("src/main.c", "m"), ("src/deep/x.o", "o"), ("src/keep.o", "k")] {
+            let path = context.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, content).unwrap();
+        }
+        std::os::unix::fs::symlink("/etc/passwd", context.path().join("escape")).unwrap();
+        std::os::unix::fs::symlink("src", context.path().join("alias")).unwrap();
+        context
+    }
+
+    fn find(root: &Path, patterns: &[&str], ignore: &str) -> Result<Vec<Source>, SourceError> {
+        let finder = Finder { root, ignore: &Ignore::parse(ignore).unwrap(), exclude: &Ignore::default() };
+        Ok(patterns.iter().map(|pattern| finder.matching(pattern)).collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect())
+    }
+
+    #[test]
+    fn sources_are_found_sorted_and_filtered() {
+        let context = context();
+        let found = |patterns: &[&str], ignore: &str| names(&find(context.path(), patterns, ignore).unwrap());
+        assert_eq!(found(&["*.txt"], ""), ["a.txt:", "b.txt:"]);
+        assert_eq!(found(&["src"], ""), ["src:deep", "src:deep/x.o", "src:keep.o", "src:main.c"]);
+        assert_eq!(found(&["/src/../alias/main.c"], ""), ["main.c:"]);
+        assert_eq!(found(&["src"], "**/*.o\n!src/keep.o"), ["src:deep", "src:keep.o", "src:main.c"]);
+        assert_eq!(found(&["src"], "src\n!src/main.c"), ["src:main.c"]);
+        assert_eq!(found(&["../../b.txt"], ""), ["b.txt:"], "nothing is above the context");
+        assert!(find(context.path(), &["none"], "").unwrap_err().to_string().contains("\"none\""));
+        assert!(found(&["*.rs"], "").is_empty());
+        assert_eq!(found(&["alias"], "src/deep\nsrc/*.o"), ["alias:main.c"], "a link shows nothing that is ignored");
+        assert!(find(context.path(), &["alias/main.c"], "src").is_err());
+        assert!(find(context.path(), &["a.txt"], "*.txt").is_err(), "an ignored file is not there");
+        assert!(find(context.path(), &["escape"], "").is_err(), "a link out of the context leads nowhere");
+    }
+
+    #[test]
+    fn the_digest_sees_content_modes_and_names_but_no_times() {
+        let context = context();
+        let digest = || digest_of(&find(context.path(), &["src", "a.txt"], "").unwrap()).unwrap();
+        let before = digest();
+        File::options().append(true).open(context.path().join("a.txt")).unwrap().set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
+        assert_eq!(digest(), before);
+        fs::write(context.path().join("a.txt"), "A").unwrap();
+        let changed = digest();
+        assert_ne!(changed, before);
+        fs::rename(context.path().join("src/main.c"), context.path().join("src/name.c")).unwrap();
+        let renamed = digest();
+        assert_ne!(renamed, changed);
+        xattr::set(context.path().join("a.txt"), "user.note", b"1").unwrap();
+        assert_ne!(digest(), renamed);
+    }
+}

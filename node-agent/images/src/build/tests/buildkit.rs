@@ -1,0 +1,202 @@
+//! The Containerfiles of `tests/buildkit/cases.txt` give the images that BuildKit gave for them, which `answers.txt` beside it describes: every
+//! file with mode, owner, content, hard links and attributes, the configuration, and the number of layers that hold something.
+//!
+//! To record them again, have `buildctl` in PATH and a `buildkitd` with the host's network and the flags `--unset` and `--reset` of `labs`:
+//!
+//! ```text
+//! BUILDKIT_HOST=unix://SOCKET cargo test -p trierarch-images --lib record_what_buildkit_makes -- --ignored
+//! ```
+
+use std::fmt::Write as _;
+use std::os::unix::fs::{FileTypeExt, symlink};
+use std::process::Command;
+
+use super::servers::Servers;
+use super::*;
+use crate::digest::Digest;
+use crate::import::{ImportOptions, import};
+
+const REFUSED: &str = "refused\n";
+/// Parts of the lines that are not compared.
+const LEFT_OUT: &[&str] = &[
+    // what `box` has; busybox differs from machine to machine
+    "\n/bin 755 0:0 directory",
+    "\n/bin/busybox 755 0:0",
+    "-> /bin/busybox",
+    "\n/etc 755 0:0 directory",
+    "\n/etc/passwd 644 0:0",
+    "\n/etc/group 644 0:0",
+    // BuildKit leaves its runtime's mount points in an image, and in a submodule a path into its own store
+    "\n/dev 755 0:0 directory",
+    "\n/proc 755 0:0 directory",
+    "\n/sys 755 0:0 directory",
+    "\"gitdir: ../../../",
+];
+/// `cap_net_raw=ep`. Spec: capabilities(7), "File capability extended attribute versioning".
+const CAPABILITY: [u8; 20] = [1, 0, 0, 2, 0, 0x20, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+
+fn fixture(name: &str) -> PathBuf {
+    Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs this test")).join("tests/buildkit").join(name)
+}
+
+/// The texts below `=== TITLE` lines.
+fn sections(text: &str) -> Vec<(&str, &str)> {
+    text.split("\n=== ").skip(1).map(|section| section.split_once('\n').unwrap_or((section, ""))).collect()
+}
+
+/// The value of a line `#: KEY VALUE` in a case.
+fn option<'a>(case: &'a str, key: &str) -> Option<&'a str> {
+    case.lines().find_map(|line| line.strip_prefix("#: ")?.strip_prefix(key)).map(str::trim)
+}
+
+/// The context, the servers and the options that all cases have.
+async fn world() -> (World, Servers) {
+    let names =
+        ["a.txt", "b.txt", "home.md", "run.sh", "hidden.key", "src/main.c", "src/x.key", "src/deep/util.c", "src/deep/notes.md", "etc/a"];
+    let files = names.map(|name| (name, name.as_bytes()));
+    let mut world = World::new("", &files).with_runtime();
+    let at = |name: &str| world.context.path().join(name);
+    world.write(".dockerignore", b"**/*.key\n");
+    world.write("linked/one", b"1");
+    [("run.sh", 0o700), ("b.txt", 0o600), ("src", 0o750), ("src/deep", 0o710), ("etc", 0o700)]
+        .iter()
+        .for_each(|(name, mode)| world.chmod(name, *mode));
+    std::os::unix::fs::chown(at("a.txt"), Some(1000), Some(1000)).unwrap();
+    fs::hard_link(at("linked/one"), at("linked/two")).unwrap();
+    symlink("one", at("linked/soft")).unwrap();
+    symlink("src/deep", at("alias")).unwrap();
+    let program =
+        |entry: TarEntry<'static>| TarEntry { mode: 0o4755, uid: 7, pax: vec![("SCHILY.xattr.security.capability", &CAPABILITY)], ..entry };
+    let plain = archive(&[
+        TarEntry { mode: 0o700, uid: 5, ..dir("./") },
+        TarEntry { mode: 0o750, uid: 6, ..dir("./d/") },
+        program(file("./d/ping", b"ping")),
+        program(link(tar::EntryType::Link, "./d/pong", "./d/ping")),
+        link(tar::EntryType::Symlink, "./soft", "d/ping"),
+    ]);
+    let mut bzip2 = Vec::new();
+    bzip2::read::BzEncoder::new(&plain[..], bzip2::Compression::fast()).read_to_end(&mut bzip2).unwrap();
+    for (name, content) in
+        [("x.tar", plain.clone()), ("x.tgz", gzip(&plain)), ("x.tbz", bzip2), ("x.tzst", zstd::encode_all(&plain[..], 1).unwrap())]
+    {
+        world.write(name, &content);
+    }
+    let servers = Servers::start().await;
+    servers.write("a b.txt", b"served");
+    servers.write("x.tar", &plain);
+    let commit = servers.shell("git -C project.git rev-parse 'v1^{}'");
+    let args = [("HTTP", &*servers.http), ("GIT", &servers.git), ("V1", &commit), ("GIVEN", "given"), ("ftp_proxy", "ftp://proxy.test")];
+    world.options.args = args.map(|(key, value)| (key.to_owned(), value.to_owned())).into();
+    world.options.secrets.insert("token".into(), Secret::new("sesame"));
+    world.options.ssh_agents.insert("default".into(), servers.directory.path().join("agent"));
+    (world, servers)
+}
+
+/// A case as a whole file: directives stay at the top.
+fn containerfile(case: &str) -> String {
+    if case.contains("FROM box") { format!("{BOX}{case}\n") } else { format!("{case}\n") }
+}
+
+/// All that is compared of an image.
+fn describe(world: &World, image: &Image, platform: bool) -> String {
+    let whole = world.config(image);
+    let mut text = String::new();
+    let is_empty = |value: &Value| value.is_null() || *value == json!({}) || *value == json!([]) || *value == "";
+    // BuildKit writes two defaults out; the first is for Windows
+    let is_default = |key: &str, value: &Value| key == "ArgsEscaped" || (key == "WorkingDir" && *value == "/");
+    let top = if platform { &["author", "os", "architecture", "variant"][..] } else { &["author"] };
+    let fields =
+        whole["config"].as_object().unwrap().iter().map(|(key, value)| (&**key, value)).chain(top.iter().map(|key| (*key, &whole[key])));
+    for (key, value) in fields.filter(|(key, value)| !is_empty(value) && !is_default(key, value)) {
+        writeln!(text, "{key} {}", value.to_string().replace(PATH, "PATH=...")).unwrap();
+    }
+    let directories = world.store.prepare(image).unwrap().lowerdirs();
+    write!(text, "layers {}", directories.iter().filter(|layer| fs::read_dir(layer).unwrap().next().is_some()).count()).unwrap();
+    world.see(image, |root| list(root, Path::new(""), &mut BTreeMap::new(), &mut text));
+    text + "\n"
+}
+
+fn list(root: &Path, directory: &Path, first_names: &mut BTreeMap<u64, PathBuf>, text: &mut String) {
+    for name in crate::lease::file_names(&root.join(directory)).unwrap() {
+        let name = directory.join(name);
+        let path = root.join(&name);
+        let meta = fs::symlink_metadata(&path).unwrap();
+        let content = match first_names.entry(meta.ino()).or_insert(name.clone()) {
+            _ if meta.is_dir() => "directory".to_owned(),
+            _ if meta.is_symlink() => format!("-> {}", fs::read_link(&path).unwrap().display()),
+            _ if meta.file_type().is_fifo() => "pipe".to_owned(),
+            first if *first != name => format!("= /{}", first.display()),
+            _ if meta.len() > 500 => Digest::of(&fs::read(&path).unwrap()).short().to_owned(),
+            _ => format!("{:?}", String::from_utf8_lossy(&fs::read(&path).unwrap())),
+        };
+        let attributes: String = layer::image_attributes(&path)
+            .unwrap()
+            .iter()
+            .map(|(key, value)| format!(" {}={}", key.display(), hex::encode(value)))
+            .collect();
+        let line = format!("\n/{} {:o} {}:{} {content}{attributes}", name.display(), meta.mode() & 0o7777, meta.uid(), meta.gid());
+        if !LEFT_OUT.iter().any(|left_out| line.contains(left_out)) {
+            text.push_str(&line);
+        }
+        // what is in there depends on the version of git
+        if meta.is_dir() && !name.ends_with(".git") {
+            list(root, &name, first_names, text);
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn images_are_those_that_buildkit_makes() {
+    let (mut world, _servers) = world().await;
+    let [cases, answers] = ["cases.txt", "answers.txt"].map(|name| fs::read_to_string(fixture(name)).unwrap());
+    let (cases, answers) = (sections(&cases), sections(&answers));
+    assert!(cases.iter().map(|case| case.0).eq(answers.iter().map(|answer| answer.0)), "record the answers again");
+    let mut differences = String::new();
+    for ((title, case), (_, answer)) in cases.into_iter().zip(answers) {
+        world.write("Containerfile", containerfile(case).as_bytes());
+        world.options.platform = option(case, "platform").map(|text| text.parse().unwrap());
+        let ours = match world.build().await.map_err(|error| chain(&error)) {
+            Ok(image) => describe(&world, &image, world.options.platform.is_some()),
+            Err(error) if option(case, "error").is_some_and(|words| error.contains(words)) => REFUSED.to_owned(),
+            Err(error) => format!("{error}\n{}", world.output()),
+        };
+        if ours.trim() != answer.trim() {
+            let only = |sign: &str, one: &str, other: &str| -> String {
+                one.lines().filter(|line| !other.lines().any(|same| same == *line)).map(|line| format!("{sign} {line}\n")).collect()
+            };
+            write!(differences, "=== {title}\n{}{}", only("BuildKit:", answer, &ours), only("ours:    ", &ours, answer)).unwrap();
+        }
+    }
+    assert!(differences.is_empty(), "\n{differences}");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "it needs BuildKit, and writes the answers that the other test reads"]
+async fn record_what_buildkit_makes() {
+    let (world, servers) = world().await;
+    let _agent = std::os::unix::net::UnixListener::bind(&world.options.ssh_agents["default"]).unwrap();
+    let version = String::from_utf8(Command::new("buildctl").arg("--version").output().unwrap().stdout).unwrap();
+    let mut answers = format!("Recorded by src/build/tests/buildkit.rs with {}\n", version.trim());
+    let (context, result) = (world.context.path().display(), servers.directory.path().join("result.tar"));
+    for (title, case) in sections(&fs::read_to_string(fixture("cases.txt")).unwrap()) {
+        world.write("Containerfile", containerfile(case).as_bytes());
+        let mut build = Command::new("buildctl");
+        build
+            .args(["build", "--frontend=dockerfile.v0", "--opt=filename=Containerfile", "--secret=id=token,env=TOKEN"])
+            .env("TOKEN", "sesame");
+        build.args([format!("--local=context={context}"), format!("--local=dockerfile={context}")]);
+        build.arg(format!("--ssh=default={}", world.options.ssh_agents["default"].display()));
+        build.args(world.options.args.iter().map(|(key, value)| format!("--opt=build-arg:{key}={value}")));
+        build.args(option(case, "platform").map(|platform| format!("--opt=platform={platform}")));
+        let output = build.arg(format!("--output=type=oci,name=recorded:1,dest={}", result.display())).output().unwrap();
+        let answer = if output.status.success() {
+            import(&world.store, File::open(&result).unwrap(), &ImportOptions::default(), &Progress::none()).unwrap();
+            describe(&world, &world.store.find("recorded:1").unwrap().unwrap(), option(case, "platform").is_some())
+        } else {
+            println!("{title}: {}", String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or_default());
+            REFUSED.to_owned()
+        };
+        write!(answers, "\n=== {title}\n{answer}").unwrap();
+    }
+    fs::write(fixture("answers.txt"), answers).unwrap();
+}
