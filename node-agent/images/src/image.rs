@@ -299,7 +299,7 @@ impl Store {
         let config_bytes = self.read_blob(&id)?;
         let kind = manifest.config().media_type().to_string();
         let config: ImageConfiguration =
-            serde_json::from_slice(&config_bytes).map_err(|source| match CONFIG_TYPES.contains(&kind.as_str()) {
+            crate::oci_json::read(&config_bytes).map_err(|source| match CONFIG_TYPES.contains(&kind.as_str()) {
                 true => StoreError::Invalid { what: "image configuration", digest: id.clone(), source },
                 // a chart, a signature, a cache of builds
                 false => StoreError::Unusable {
@@ -352,7 +352,7 @@ impl Store {
 
     pub(crate) fn manifest(&self, digest: &Digest) -> Result<(ImageManifest, u64), StoreError> {
         let bytes = self.read_blob(digest)?;
-        let manifest = serde_json::from_slice(&bytes).map_err(|source| StoreError::Invalid {
+        let manifest = crate::oci_json::read(&bytes).map_err(|source| StoreError::Invalid {
             what: "image manifest",
             digest: digest.clone(),
             source,

@@ -22,6 +22,7 @@ mod import;
 mod layers;
 mod lease;
 mod login;
+mod oci_json;
 mod platform;
 mod progress;
 mod proxies;

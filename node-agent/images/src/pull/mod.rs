@@ -199,13 +199,13 @@ impl Pull<'_> {
         };
         let index = is_index(&media_type_of(&bytes, target).map_err(|source| self.broken(source))?);
         if !index {
-            return Ok((serde_json::from_slice(&bytes).map_err(invalid("image manifest", target))?, vec![(target.clone(), bytes)]));
+            return Ok((crate::oci_json::read(&bytes).map_err(invalid("image manifest", target))?, vec![(target.clone(), bytes)]));
         }
         let index: ImageIndex = serde_json::from_slice(&bytes).map_err(invalid("image index", target))?;
         let chosen = Platform::of_this_machine().choose(target, index.manifests()).and_then(descriptor_digest);
         let chosen = chosen.map_err(|source| self.broken(source))?;
         let found = self.manifest(source, Some(&chosen)).await.map_err(|error| self.not_copied(&chosen, chain(&error)))?;
-        let manifest = serde_json::from_slice(&found).map_err(invalid("image manifest", &chosen))?;
+        let manifest = crate::oci_json::read(&found).map_err(invalid("image manifest", &chosen))?;
         Ok((manifest, vec![(target.clone(), bytes), (chosen, found)]))
     }
 
