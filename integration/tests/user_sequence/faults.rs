@@ -1,7 +1,6 @@
 //! What dies, and what nobody may notice.
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -119,40 +118,31 @@ pub(crate) fn killed_agents_find_their_containers(world: &mut World) -> Result<(
     Ok(())
 }
 
-/// How many connections the forwarder of `up` holds to a master.
-fn connections_to(cluster: &Cluster, master: Ipv4Addr) -> Result<usize> {
-    // `Spec:` Documentation/networking/proc_net_tcp: addresses as the machine's own hexadecimal, state 01 is ESTABLISHED
-    let address = format!("{:08X}:{:04X}", u32::from_ne_bytes(master.octets()), 6443);
-    // its thread is in the network namespace of the cluster's bridge
-    let mut threads = std::fs::read_dir(format!("/proc/{}/task", cluster.pid("supervisor")?))?.flatten().map(|thread| thread.path());
-    let is_forwarder = |thread: &PathBuf| std::fs::read_to_string(thread.join("comm")).is_ok_and(|name| name.trim_end() == "forwarder");
-    let forwarder = threads.find(is_forwarder).context("the supervisor has no forwarder")?;
-    let table = std::fs::read_to_string(forwarder.join("net/tcp"))?;
+/// How many clients the forwarder of `up` has handed to a master: sockets of this machine's network, which the master has no other way to.
+fn connections_to(cluster: &Cluster, master: &str) -> Result<usize> {
+    let files = std::fs::read_dir(format!("/proc/{}/fd", cluster.pid(master)?))?.flatten();
+    let files: Vec<PathBuf> = files.filter_map(|file| std::fs::read_link(file.path()).ok()).collect();
+    // `Spec:` Documentation/networking/proc_net_tcp: the tenth column is the socket's inode
+    let table = std::fs::read_to_string("/proc/net/tcp")?;
     Ok(table
         .lines()
-        .filter(|line| line.split_whitespace().nth(2) == Some(&address) && line.split_whitespace().nth(3) == Some("01"))
+        .filter_map(|line| line.split_whitespace().nth(9))
+        .filter(|inode| files.contains(&format!("socket:[{inode}]").into()))
         .count())
 }
 
-fn address_of(master: &str) -> Result<Ipv4Addr> {
-    let number: u8 = master.strip_prefix('m').and_then(|digits| digits.parse().ok()).context("masters are m1, m2, ...")?;
-    let [a, b, c, _] = crate::NETWORK.parse::<Ipv4Addr>()?.octets();
-    Ok(Ipv4Addr::new(a, b, c, 10 + number))
-}
-
-/// Watches until one of them is connected to this master: the forwarder takes the masters in turn.
+/// Watches until one of them is connected to this master: the forwarder learns of a new leader within a second.
 fn watch_through(cluster: &Cluster, master: &str, label: &str) -> Result<Vec<Watching>> {
-    let address = address_of(master)?;
     let mut watches = Vec::new();
     let (watches, _) = until("a watch through the leader", TIMEOUT, || {
-        let before = connections_to(cluster, address)?;
+        let before = connections_to(cluster, master)?;
         let watch = Watching::config_maps(&cluster.kubeconfig(), label)?;
         until("the watch's first list", TIMEOUT, || {
             ensure!(watch.lists() == 1, "{} lists", watch.lists());
             Ok(())
         })?;
         watches.push(watch);
-        let after = connections_to(cluster, address)?;
+        let after = connections_to(cluster, master)?;
         ensure!(after > before, "{} watches, none through {master}", watches.len());
         Ok(std::mem::take(&mut watches))
     })?;
