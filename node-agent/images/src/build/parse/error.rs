@@ -22,7 +22,7 @@ pub(crate) enum InstructionError {
     EscapeToken { token: String },
     #[error("only one {name} parser directive can be used")]
     SecondDirective { name: String },
-    #[error("unterminated heredoc {name}")]
+    #[error("unterminated heredoc {name}: no line has that name alone, without blanks around it")]
     OpenHeredoc { name: String },
     #[error("{name} cannot accept a heredoc as a destination")]
     HeredocDestination { name: String },

@@ -29,7 +29,7 @@ pub(super) struct Marker {
 
 impl<'a> Lines<'a> {
     pub(super) fn new(text: &'a str, escape: char) -> Self {
-        Self { lines: text.lines().collect(), at: 0, escape }
+        Self { lines: split(text), at: 0, escape }
     }
 
     /// The next instruction with its continuations, and the number of its first line.
@@ -79,6 +79,11 @@ impl<'a> Lines<'a> {
     }
 }
 
+/// In a file without any LF, lines end with CR.
+fn split(text: &str) -> Vec<&str> {
+    if text.contains('\n') { text.lines().collect() } else { text.split_terminator('\r').collect() }
+}
+
 /// The words of a text. A heredoc's marker is one, even with blanks before its name, and so is `$((1 << 2))`, which shifts bits.
 pub(super) fn words(text: &str, escape: char) -> Result<Vec<String>, InstructionError> {
     let mut words: Vec<String> = Vec::new();
@@ -109,7 +114,7 @@ pub(super) fn marker(word: &str) -> Option<Marker> {
 pub(super) fn escape_directive(text: &str) -> Result<char, ParseError> {
     let mut escape = '\\';
     let mut seen = Vec::new();
-    for (number, line) in text.lines().enumerate() {
+    for (number, line) in split(text).into_iter().enumerate() {
         let Some((name, value)) = line.trim().strip_prefix('#').and_then(|rest| rest.split_once('=')) else { break };
         let (name, value) = (name.trim().to_ascii_lowercase(), value.trim());
         if value.is_empty() || !["syntax", "escape", "check"].contains(&name.as_str()) {

@@ -90,7 +90,7 @@ fn mistakes_have_their_line() {
         ("FROM a\nCOPY --chown x y", 2, "missing a value on flag: --chown"),
         ("FROM a\nCOPY --link --link x y", 2, "duplicate flag specified: --link"),
         ("FROM a\nCOPY x <<y\ny", 2, "COPY cannot accept a heredoc as a destination"),
-        ("FROM a\nRUN <<EOF\nx", 2, "unterminated heredoc EOF"),
+        ("FROM a\nRUN <<EOF\nx", 2, "unterminated heredoc EOF: no line has that name alone, without blanks around it"),
         ("FROM a\nSHELL sh", 2, "SHELL requires the arguments to be in JSON form"),
         ("FROM a\nCMD [\"sleep\", 1]", 2, "when using JSON array syntax, arrays must be comprised of strings only"),
         ("FROM a\nHEALTHCHECK curl x", 2, "HEALTHCHECK requires NONE, or CMD with a command"),
@@ -114,6 +114,7 @@ proptest! {
     fn no_text_makes_it_panic_and_line_ends_mean_nothing(text in garbage()) {
         let parsed = parse(&text);
         prop_assert_eq!(&parsed, &parse(&text.replace('\n', "\r\n")));
+        prop_assert_eq!(&parsed, &parse(&text.replace('\n', "\r")));
         match parsed {
             Err(error) => prop_assert!((1..=text.lines().count()).contains(&error.line)),
             Ok(file) => {
