@@ -34,7 +34,7 @@ impl<T> Shared<T> {
     }
 }
 
-/// A collection's local copy. Dropping the last clone stops the watch.
+/// A collection's local copy, without `managedFields`. Dropping the last clone stops the watch.
 pub struct Reflector<T> {
     shared: Arc<Shared<T>>,
     _task: Arc<Abort>,
