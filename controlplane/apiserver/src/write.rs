@@ -39,12 +39,18 @@ pub(crate) async fn update_request(admitted: &Admitted<'_>, kind: &Arc<Kind>, su
         let why = format!("the name of the object ({} based on URL) was undeterminable: name must be provided", info.name);
         return Err(ApiError::bad_request(why));
     }
-    if name != info.name {
-        return Err(ApiError::bad_request(format!("the name of the object ({name}) does not match the name on the URL ({})", info.name)));
-    }
+    check_name(&value, &info.name)?;
     let target = Target { kind, namespace: object_namespace(kind, &info.namespace), name: &info.name, sub };
     let updated = update(admitted.server, &ctx, &target, Source::Whole(value)).await?;
     Ok(encode::answer(if updated.created { 201 } else { 200 }, &updated.object, kind, chosen, &ctx))
+}
+
+/// The request was authorized for the name on its URL.
+fn check_name(object: &Value, on_url: &str) -> Result<(), ApiError> {
+    match metadata::text(object, "name") {
+        name if name == on_url => Ok(()),
+        name => Err(ApiError::bad_request(format!("the name of the object ({name}) does not match the name on the URL ({on_url})"))),
+    }
 }
 
 /// The namespace part of an object's key: the `namespaces` resource carries its own name as namespace in requests.
@@ -213,13 +219,7 @@ async fn replace(attempt: Attempt<'_>, target: &Target<'_>, source: &Source<'_>,
     };
     convert(target.kind, kind, &mut new);
     metadata::settle_namespace(kind, &mut new, target.namespace)?;
-    if metadata::text(&new, "name") != old.name {
-        return Err(ApiError::bad_request(format!(
-            "the name of the object ({}) does not match the name on the URL ({})",
-            metadata::text(&new, "name"),
-            old.name
-        )));
-    }
+    check_name(&new, &old.name)?;
     let expected = metadata::expected_version(&new)?;
     if let Some(version) = expected.filter(|version| *version != old.resource_version) {
         tracing::trace!(version, resource_version = old.resource_version, "Met a stale writer");
@@ -262,6 +262,7 @@ async fn missing(server: &ApiServer, ctx: &Ctx, target: &Target<'_>, source: &So
         Source::From(change) => (change(None)?, false),
         Source::Applied(change) => (change(None)?, true),
     };
+    check_name(&value, target.name)?;
     if metadata::expected_version(&value)?.is_some() || !metadata::text(&value, "uid").is_empty() {
         return Err(ApiError::conflict(
             &target.kind.group_resource(),

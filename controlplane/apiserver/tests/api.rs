@@ -144,6 +144,22 @@ async fn of_applies_that_find_nothing_one_creates_and_the_others_change() {
     server.stop().await;
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_apply_creates_nothing_under_another_name_than_its_path() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Standalone::start(dir.path(), 0).await;
+    let client = Caller::admin(&server);
+    assert_eq!(client.post(MAPS, map("taken", "1")).await.0, 201);
+    for name in ["taken", "free"] {
+        let (code, status) =
+            client.send("PATCH", &format!("{MAPS}/y?fieldManager=m"), "application/apply-patch+yaml", &map(name, "2")).await;
+        let why = format!("the name of the object ({name}) does not match the name on the URL (y)");
+        assert_eq!((code, status["message"].as_str()), (400, Some(why.as_str())));
+    }
+    assert_eq!(client.get(&format!("{MAPS}/free")).await.0, 404);
+    server.stop().await;
+}
+
 /// Lists beyond 128 KiB are made in pieces.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_long_list_is_the_same_in_every_form() {
