@@ -22,7 +22,9 @@ pub(crate) async fn watch_disk(core: Arc<Core>) {
     let mut looked_at = None;
     let mut handing_over: Option<JoinHandle<()>> = None;
     let timer = Timer::new(&core.config.environment);
+    let mut applied = core.shared.applied();
     loop {
+        applied.mark_unchanged();
         let appended = core.appended_bytes.load(Ordering::Relaxed);
         let full = core.disk_full.lock().is_some();
         if full || looked_at != Some(appended) {
@@ -40,9 +42,14 @@ pub(crate) async fn watch_disk(core: Arc<Core>) {
                 handing_over = Some(tokio::spawn(hand_over(Arc::clone(&core))));
             }
         }
-        tokio::select! {
-            () = timer.after(DISK_PAUSE) => {}
-            () = core.closing.cancelled() => return,
+        let next = async {
+            timer.after(DISK_PAUSE).await;
+            if core.disk_full.lock().is_none() && looked_at == Some(core.appended_bytes.load(Ordering::Relaxed)) {
+                let _the_sender_outlives_this = applied.changed().await;
+            }
+        };
+        if core.closing.run_until_cancelled(next).await.is_none() {
+            return;
         }
     }
 }

@@ -1,4 +1,4 @@
-//! The handle: propose, read, watch, and the state of the group. All methods may be called from any thread and any tokio runtime.
+//! The handle: propose, read, watch, and the state of the group. All methods may be called from any thread and any tokio runtime with timers.
 //!
 //! An `async fn` is compiled again in each crate that awaits it, with all that it calls. What leads deep into openraft returns a boxed future.
 
@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures::future::BoxFuture;
 use openraft::errors::{Fatal, InitializeError, RaftError};
@@ -20,6 +20,7 @@ use crate::experiment::{ExperimentError, Experiments, Fault, PAUSED, TimersChang
 use crate::network::messages::Request;
 use crate::raft_types::MemberInfo;
 use crate::replication::members;
+use crate::replication::proposals::{Proposal, Proposals};
 use crate::replication::read_index::{self, ReadRequest};
 use crate::runtime::clock;
 use crate::runtime::thread::OwnRuntime;
@@ -54,6 +55,7 @@ struct Inner {
     core: Arc<Core>,
     peer_address: SocketAddr,
     reads: mpsc::Sender<ReadRequest>,
+    proposals: Arc<Proposals>,
     /// It has answered a linearizable read.
     was_current: AtomicBool,
     handle: tokio::runtime::Handle,
@@ -88,10 +90,13 @@ impl Store {
             let opened = handle.spawn(open::open(config)).await.map_err(|error| failed(&error)).flatten()?;
             let (reads, requests) = mpsc::channel(READS_WAITING_MAX);
             handle.spawn(read_index::serve_reads(Arc::clone(&opened.core), requests));
+            let proposals = Arc::new(Proposals::new());
+            handle.spawn(Arc::clone(&proposals).serve(Arc::clone(&opened.core)));
             let inner = Inner {
                 core: opened.core,
                 peer_address: opened.peer_address,
                 reads,
+                proposals,
                 was_current: AtomicBool::new(false),
                 handle,
                 runtime: parking_lot::Mutex::new(runtime),
@@ -155,15 +160,30 @@ impl Store {
     /// # Errors
     /// As [`Store::txn`].
     pub async fn txn_with(&self, txn: Txn, durability: Durability, deadline: Duration) -> Result<Committed, StoreError> {
-        let core = Arc::clone(&self.inner.core);
+        let (core, (command, after_index)) = (Arc::clone(&self.inner.core), self.encode(txn, durability)?);
+        let deadline = clock::deadline(deadline);
+        self.run(async move { core.propose(command, after_index, deadline).await }).await
+    }
+
+    /// As [`Store::txn_with`], for one of many callers that each have a single transaction: it may wait a few milliseconds for those before it, and
+    /// leaves with all that have come meanwhile.
+    ///
+    /// # Errors
+    /// As [`Store::txn`].
+    pub async fn txn_in_company(&self, txn: Txn, durability: Durability, deadline: Duration) -> Result<Committed, StoreError> {
+        let (command, after_index) = self.encode(txn, durability)?;
+        self.inner.proposals.submit(Proposal { command, after_index, deadline: clock::deadline(deadline) }).await
+    }
+
+    /// The command of a transaction, and the index after which it is proposed.
+    fn encode(&self, txn: Txn, durability: Durability) -> Result<(bytes::Bytes, u64), StoreError> {
+        let core = &self.inner.core;
         let after_index = core.applied_index();
-        let time_unix_ms = core.config.environment.now_unix_ms();
-        let command = records::encode(&Command::new(txn, durability, after_index, time_unix_ms));
+        let command = records::encode(&Command::new(txn, durability, after_index, core.config.environment.now_unix_ms()));
         if command.len() > TXN_BYTES_MAX {
             return Err(StoreError::RequestTooLarge { size_bytes: command.len(), limit_bytes: TXN_BYTES_MAX });
         }
-        let deadline = clock::deadline(deadline);
-        self.run(async move { core.propose(command.into(), after_index, deadline).await }).await
+        Ok((command.into(), after_index))
     }
 
     /// The current snapshot, local and possibly stale.
@@ -180,34 +200,33 @@ impl Store {
         if crate::planted::is_planted(crate::planted::Bug::SkipReadIndex) {
             return Ok(self.view());
         }
-        let core = Arc::clone(&self.inner.core);
-        let reads = self.inner.reads.clone();
-        let deadline = clock::deadline(deadline);
-        self.run(async move {
-            let (answer, index) = oneshot::channel();
-            reads.send(ReadRequest { deadline, answer }).await.map_err(|_gone| StoreError::Closed)?;
-            let late = || StoreError::Unavailable("no leader confirmed the read in time".into());
-            let index = tokio::time::timeout_at(deadline.into(), index).await.map_err(|_elapsed| late())?;
-            let index = index.map_err(|_gone| StoreError::Closed)??;
-            match core.wait_applied(index, deadline).await {
-                Ok(()) => Ok(core.shared.view()),
-                Err(StoreError::OutcomeUnknown) => Err(late()),
-                Err(error) => Err(error),
-            }
-        })
-        .await
+        let (deadline, (answer, index)) = (clock::deadline(deadline), oneshot::channel());
+        // from this thread: raft's is not woken by reads that come while a question is on its way
+        let asking = async {
+            self.inner.reads.send(ReadRequest { deadline, answer }).await.map_err(|_gone| StoreError::Closed)?;
+            index.await.map_err(|_gone| StoreError::Closed)?
+        };
+        let index = tokio::time::timeout_at(deadline.into(), asking).await.unwrap_or(Err(StoreError::OutcomeUnknown));
+        match async { self.view_with(index?, deadline).await }.await {
+            Err(StoreError::OutcomeUnknown) => Err(StoreError::Unavailable("no leader confirmed the read in time".into())),
+            other => other,
+        }
+    }
+
+    /// A snapshot that contains the entry at `index`.
+    async fn view_with(&self, index: u64, deadline: Instant) -> Result<View, StoreError> {
+        if self.inner.core.applied_index() < index {
+            let core = Arc::clone(&self.inner.core);
+            self.run(async move { core.wait_applied(index, deadline).await }).await?;
+        }
+        Ok(self.view())
     }
 
     /// The leader's snapshot and its term, without a question to anybody; `None` on a member that does not think it leads. It contains every
     /// write acknowledged before the call **if the member still leads**, which a transaction proves that commits with [`crate::Guard::Term`].
     pub async fn leader_view(&self, deadline: Duration) -> Option<(Term, View)> {
-        let core = &self.inner.core;
-        let (term, index) = core.presumed_index()?;
-        if core.applied_index() < index {
-            let (core, deadline) = (Arc::clone(core), clock::deadline(deadline));
-            self.run(async move { core.wait_applied(index, deadline).await }).await.ok()?;
-        }
-        Some((term, self.view()))
+        let (term, index) = self.inner.core.presumed_index()?;
+        Some((term, self.view_with(index, clock::deadline(deadline)).await.ok()?))
     }
 
     /// Whether this member can serve: it was up to date once, has not stopped, its disk has room, and the group has a quorum. Asks nobody

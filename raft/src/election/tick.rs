@@ -16,8 +16,11 @@ use openraft::type_config::alias::AsyncRuntimeOf;
 use crate::core::Core;
 use crate::election::idle_heartbeat::{self, Activity, LastWrite};
 use crate::raft_types::TypeConfig;
-use crate::runtime::clock;
 use crate::runtime::timer::Timer;
+use crate::runtime::{clock, realtime};
+
+/// A member that wakes up so late may have waited for a core.
+const LATE_MIN: Duration = Duration::from_millis(20);
 
 /// How often a leader speaks, and for how long its silence is nothing to look at.
 #[derive(Clone, Copy, Debug)]
@@ -67,6 +70,9 @@ pub(crate) async fn keep_time(core: Arc<Core>) {
         let timers = core.raft_core.timers();
         let activity = last_write.look(core.written(), clock::now(), timers);
         *core.activity.lock() = activity;
+        if activity != Activity::Quiet || late >= LATE_MIN {
+            realtime::stir();
+        }
         drawn_while_idle = (activity != Activity::Busy).then(|| drawn_while_idle.unwrap_or_else(|| draw_time_out(&core)));
         let pace = Pace {
             heartbeat: idle_heartbeat::beat(timers, Activity::Busy),

@@ -7,6 +7,7 @@
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt as _;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -20,6 +21,9 @@ use thread_priority::{
 const LOOK_INTERVAL: Duration = Duration::from_millis(75);
 /// How often otherwise, for a machine that idles is to be left alone.
 const CALM_LOOK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often after so many of those looks during which raft has only exchanged heartbeats, and on time.
+const IDLE_LOOK_INTERVAL: Duration = Duration::from_secs(15);
+const LOOKS_UNTIL_IDLE: u32 = 3;
 /// A thread that waited for so long since the last look, in ns, had to wait.
 const WAIT_MIN_NS: u64 = 20_000_000;
 /// So many looks after the last wait are still close to each other: a minute's.
@@ -34,7 +38,9 @@ const REAL_TIME: (ThreadSchedulePolicy, ThreadPriority) = (Realtime(RealtimeThre
 const SHARED: (ThreadSchedulePolicy, ThreadPriority) = (Normal(NormalThreadSchedulePolicy::Other), ThreadPriority::Max);
 
 /// All threads that are watched in this process.
-static THREADS: Mutex<Threads> = Mutex::new(Threads { watched: Vec::new(), boost: Boost::CALM, has_watcher: false });
+static THREADS: Mutex<Threads> = Mutex::new(Threads { watched: Vec::new(), boost: Boost::CALM, watcher: None });
+/// Looks since the last [`stir`].
+static LOOKS_UNSTIRRED: AtomicU32 = AtomicU32::new(0);
 
 thread_local! {
     static WATCHED: Watched = Watched::begin();
@@ -43,6 +49,16 @@ thread_local! {
 /// Watches this thread until it ends. Without the right to make it real-time, or where the kernel does not tell who waits, nothing happens.
 pub(crate) fn watch_this_thread() {
     WATCHED.with(|_| ());
+    stir();
+}
+
+/// Says that raft has work, or that it was late.
+pub(crate) fn stir() {
+    if LOOKS_UNSTIRRED.swap(0, Ordering::Relaxed) >= LOOKS_UNTIL_IDLE
+        && let Some(watcher) = &THREADS.lock().watcher
+    {
+        watcher.unpark();
+    }
 }
 
 /// Makes this thread an ordinary one, if it was started by one that was real-time.
@@ -60,7 +76,7 @@ struct Watched {
 struct Threads {
     watched: Vec<Thread>,
     boost: Boost,
-    has_watcher: bool,
+    watcher: Option<std::thread::Thread>,
 }
 
 struct Thread {
@@ -171,8 +187,8 @@ impl Threads {
             schedule(thread.id, REAL_TIME);
         }
         self.watched.push(thread);
-        if !self.has_watcher {
-            self.has_watcher = std::thread::Builder::new().name("raft-urgency".into()).spawn(watch).is_ok();
+        if self.watcher.is_none() {
+            self.watcher = std::thread::Builder::new().name("raft-urgency".into()).spawn(watch).ok().map(|handle| handle.thread().clone());
         }
     }
 
@@ -225,11 +241,14 @@ fn watch() {
         std::thread::park_timeout(pause);
         let mut threads = THREADS.lock();
         if threads.watched.is_empty() {
-            threads.has_watcher = false;
+            threads.watcher = None;
             return;
         }
         threads.look();
         pause = threads.boost.pause();
+        if pause == CALM_LOOK_INTERVAL && LOOKS_UNSTIRRED.fetch_add(1, Ordering::Relaxed).saturating_add(1) >= LOOKS_UNTIL_IDLE {
+            pause = IDLE_LOOK_INTERVAL;
+        }
     }
 }
 

@@ -11,9 +11,15 @@ use tokio::io::unix::AsyncFd;
 use crate::runtime::environment::Environment;
 
 /// Fires once after each setting. Belongs to the runtime on which it was made.
-pub(crate) struct Timer {
+pub struct Timer {
     /// `None`: the runtime's timers have to do, as in a simulation, which has a time of its own.
     kernel: Option<AsyncFd<OwnedFd>>,
+}
+
+impl Default for Timer {
+    fn default() -> Self {
+        Self { kernel: kernel_timer() }
+    }
 }
 
 impl Timer {
@@ -24,7 +30,7 @@ impl Timer {
     }
 
     /// Returns after `pause`. A caller that does not wait for that may set it anew.
-    pub(crate) async fn after(&self, pause: Duration) {
+    pub async fn after(&self, pause: Duration) {
         let Some(timer) = &self.kernel else { return tokio::time::sleep(pause).await };
         if set(timer.get_ref(), pause).is_err() || fired(timer).await.is_err() {
             tokio::time::sleep(pause).await;

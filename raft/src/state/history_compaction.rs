@@ -15,7 +15,7 @@ use crate::records;
 use crate::runtime::clock;
 use crate::state::db::ToForget;
 
-/// How much of the retention passes between two looks at the history, but no more than [`LOOK_PAUSE_MAX`].
+/// How much of the retention passes between two looks at a history that is not too large.
 const LOOKS_PER_RETENTION: u32 = 20;
 /// So long it may grow beyond its limit.
 const LOOK_PAUSE_MAX: Duration = Duration::from_secs(5);
@@ -32,18 +32,21 @@ const HALVINGS_MAX: u32 = 2;
 
 /// On the leader, forgets history that is older than the retention or too large, until the store closes. An idle store proposes nothing.
 pub(crate) async fn bound_history(core: Arc<Core>) {
-    let usual = (core.config.history_retention / LOOKS_PER_RETENTION).clamp(Duration::from_millis(100), LOOK_PAUSE_MAX);
-    let mut pause = usual;
-    loop {
-        tokio::select! {
-            () = tokio::time::sleep(pause) => {}
-            () = core.closing.cancelled() => return,
+    let for_age = (core.config.history_retention / LOOKS_PER_RETENTION).max(Duration::from_millis(100));
+    let usual = for_age.min(LOOK_PAUSE_MAX);
+    let looks = async {
+        let (mut applied, mut pause) = (core.shared.applied(), usual);
+        loop {
+            tokio::time::sleep(pause).await;
+            if pause == usual && for_age > usual {
+                // only what is written makes it too large
+                let too_large = applied.wait_for(|_| core.shared.history_bytes() > core.config.history_bytes_max);
+                drop(tokio::time::timeout(for_age - usual, too_large).await);
+            }
+            pause = if forget(&core).await { usual.min(NEXT_LOOK_PAUSE) } else { usual };
         }
-        tokio::select! {
-            found_more = forget(&core) => pause = if found_more { usual.min(NEXT_LOOK_PAUSE) } else { usual },
-            () = core.closing.cancelled() => return,
-        }
-    }
+    };
+    core.closing.run_until_cancelled(looks).await;
 }
 
 /// Forgets all that is too much now, and whether it was more than a slice.

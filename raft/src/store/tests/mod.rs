@@ -194,6 +194,23 @@ async fn one_member_writes_reads_and_watches() {
 }
 
 #[tokio::test]
+async fn transactions_in_company_have_an_outcome_each_and_share_syncs() {
+    let cluster = Cluster::start(1).await;
+    let store = cluster.store(1).clone();
+    let propose = |key: u32| {
+        let txn = Txn { guards: vec![Guard::Absent { key: format!("k/{key}").into() }], ..put(&format!("k/{key}"), "v") };
+        store.txn_in_company(txn, crate::Durability::Disk, TIMEOUT)
+    };
+    let syncs = store.core().syncs();
+    let outcomes = futures::future::try_join_all((0..100).map(|number| propose(number / 2))).await.unwrap();
+    assert_eq!(outcomes.iter().filter(|outcome| matches!(outcome, Committed::At(_))).count(), 50);
+    assert_eq!(store.view().count(b"k/"), 50);
+    assert!(store.core().syncs() - syncs < 50);
+    cluster.close_all().await;
+    assert_eq!(propose(99).await, Err(StoreError::Closed));
+}
+
+#[tokio::test]
 async fn guards_are_all_or_nothing() {
     let cluster = Cluster::start(1).await;
     let store = cluster.store(1);

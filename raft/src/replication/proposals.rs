@@ -1,0 +1,79 @@
+//! Transactions that come one by one leave together. A round to the peers and their disks costs as much CPU as five small transactions in it, and
+//! raft's thread, which has the core before others, would begin one for each. So a caller's thread first does what else it has to do, and what comes
+//! while a round is under way waits for its end.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+
+use crate::core::Core;
+use crate::types::{Committed, StoreError};
+
+/// A transaction waits no longer for those before it: far peers and slow disks have several rounds under way.
+const WAIT_MAX: Duration = Duration::from_millis(3);
+
+type Outcome = Result<Committed, StoreError>;
+
+/// An encoded command.
+pub(crate) struct Proposal {
+    pub(crate) command: Bytes,
+    pub(crate) after_index: u64,
+    pub(crate) deadline: Instant,
+}
+
+type Waiting = Vec<(Proposal, oneshot::Sender<Outcome>)>;
+
+/// Those that have not left yet.
+pub(crate) struct Proposals {
+    /// `None` when nobody takes them any more.
+    waiting: Mutex<Option<Waiting>>,
+    are_due: Notify,
+}
+
+/// Does its part when it is dropped, also by a task that is given up.
+struct AtEnd<F: FnMut()>(F);
+
+impl<F: FnMut()> Drop for AtEnd<F> {
+    fn drop(&mut self) {
+        (self.0)();
+    }
+}
+
+impl Proposals {
+    pub(crate) fn new() -> Self {
+        Self { waiting: Mutex::new(Some(Vec::new())), are_due: Notify::new() }
+    }
+
+    /// What becomes of a proposal.
+    pub(crate) async fn submit(&self, proposal: Proposal) -> Outcome {
+        let (answer, outcome) = oneshot::channel();
+        self.waiting.lock().as_mut().ok_or(StoreError::Closed)?.push((proposal, answer));
+        let due = AtEnd(|| self.are_due.notify_one());
+        tokio::task::yield_now().await;
+        drop(due);
+        outcome.await.unwrap_or(Err(StoreError::Closed))
+    }
+
+    /// Proposes what comes, until the store closes.
+    pub(crate) async fn serve(self: Arc<Self>, core: Arc<Core>) {
+        let _closed = AtEnd(|| *self.waiting.lock() = None);
+        while core.closing.run_until_cancelled(self.are_due.notified()).await.is_some() {
+            let waiting = self.waiting.lock().as_mut().map(std::mem::take).unwrap_or_default();
+            // in one task: raft's core gets its turn when all of them are in its queue
+            let together: FuturesUnordered<_> = waiting.into_iter().map(|waiting| propose(Arc::clone(&core), waiting)).collect();
+            if !together.is_empty() {
+                let _it_goes_on = tokio::time::timeout(WAIT_MAX, tokio::spawn(together.collect::<()>())).await;
+            }
+        }
+    }
+}
+
+async fn propose(core: Arc<Core>, (proposal, answer): (Proposal, oneshot::Sender<Outcome>)) {
+    // the caller may have given up
+    drop(answer.send(core.propose(proposal.command, proposal.after_index, proposal.deadline).await));
+}
