@@ -9,7 +9,9 @@ pub const PROTOCOL: &str = "trierarch-ping.v1";
 pub const INTERVAL: Duration = Duration::from_secs(1);
 /// Only asks for the answer.
 pub const PING: u8 = b'.';
-/// Asks the agent to renew its Lease, too.
+/// Asks the agent to renew its Lease, too, if it has fenced pods or has not within [`QUIET_RENEWAL`].
 pub const RENEW: u8 = b'r';
 /// Of so many bytes one is [`RENEW`]: as often as a kubelet renews.
 pub const PER_RENEWAL: u32 = 10;
+/// How often a node without fenced pods renews: its Lease then only shows that it can use the API.
+pub const QUIET_RENEWAL: Duration = Duration::from_secs(30);

@@ -1,6 +1,6 @@
 //! All rows of a running server. Built-ins are there from the start; the others follow their definitions.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,16 +10,27 @@ use crate::custom;
 use crate::kind::{GroupResource, Kind};
 use crate::object::Object;
 
-/// Group, plural and version.
-type Key = [String; 3];
+/// The order of rows.
+fn key(row: &Kind) -> [&str; 3] {
+    [&row.group, &row.plural, &row.version]
+}
 
-fn key(parts: [&str; 3]) -> Key {
-    parts.map(str::to_owned)
+/// The rows from this group, plural and version on.
+fn from<'a>(rows: &'a [Arc<Kind>], first: [&str; 3]) -> &'a [Arc<Kind>] {
+    &rows[rows.partition_point(|row| key(row) < first)..]
+}
+
+fn put(rows: &mut Vec<Arc<Kind>>, row: Kind) {
+    match rows.binary_search_by(|known| key(known).cmp(&key(&row))) {
+        Ok(at) => rows[at] = Arc::new(row),
+        Err(at) => rows.insert(at, Arc::new(row)),
+    }
 }
 
 #[derive(Default)]
 pub struct Registry {
-    rows: RwLock<BTreeMap<Key, Arc<Kind>>>,
+    /// In the order of [`key`].
+    rows: RwLock<Vec<Arc<Kind>>>,
     /// Of the last change of a definition that the rows show.
     revision: AtomicU64,
     /// The definitions then, by their revisions.
@@ -38,12 +49,12 @@ impl Registry {
 
     /// Adds or replaces a row.
     pub fn insert(&self, row: Kind) {
-        self.rows.write().insert(key([&row.group, &row.plural, &row.version]), Arc::new(row));
+        put(&mut self.rows.write(), row);
     }
 
     /// Removes a row.
     pub fn remove(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Kind>> {
-        self.rows.write().remove(&key([group, plural, version]))
+        self.rows.write().extract_if(.., |row| key(row) == [group, plural, version]).next()
     }
 
     /// Makes the custom rows those of all `definitions`, of which the last one changed at `revision`, unless they are as new already.
@@ -61,15 +72,16 @@ impl Registry {
             .collect();
         // in one step: no request misses a row that is being replaced
         let mut rows = self.rows.write();
-        rows.retain(|_, row| row.custom.as_ref().is_none_or(|custom| now.contains_key(&custom.definition.resource_version)));
-        rows.extend(new.into_iter().map(|row| (key([&row.group, &row.plural, &row.version]), Arc::new(row))));
+        rows.retain(|row| row.custom.as_ref().is_none_or(|custom| now.contains_key(&custom.definition.resource_version)));
+        new.into_iter().for_each(|row| put(&mut rows, row));
         *defined = now;
         self.revision.store(revision, Ordering::Release);
     }
 
     /// The row of a path's group, version and plural.
     pub fn by_resource(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Kind>> {
-        self.rows.read().get(&key([group, plural, version])).cloned()
+        let wanted = [group, plural, version];
+        from(&self.rows.read(), wanted).first().filter(|row| key(row) == wanted).cloned()
     }
 
     /// The row of an object's `apiVersion` and `kind`.
@@ -80,30 +92,26 @@ impl Registry {
 
     /// The row that stores this resource.
     pub fn by_storage(&self, resource: &GroupResource) -> Option<Arc<Kind>> {
-        self.versions(resource).into_iter().find(|row| row.stored_as.is_none())
+        let rows = self.rows.read();
+        let mut versions = from(&rows, [&resource.group, &resource.resource, ""]).iter().take_while(|row| row.is(resource));
+        versions.find(|row| row.stored_as.is_none()).cloned()
     }
 
     pub fn versions(&self, resource: &GroupResource) -> Vec<Arc<Kind>> {
-        self.rows
-            .read()
-            .range(key([&resource.group, &resource.resource, ""])..)
-            .map(|(_, row)| row)
-            .take_while(|row| row.is(resource))
-            .cloned()
-            .collect()
+        from(&self.rows.read(), [&resource.group, &resource.resource, ""]).iter().take_while(|row| row.is(resource)).cloned().collect()
     }
 
     pub fn of_group(&self, group: &str) -> Vec<Arc<Kind>> {
-        self.rows.read().range(key([group, "", ""])..).map(|(_, row)| row).take_while(|row| row.group == group).cloned().collect()
+        from(&self.rows.read(), [group, "", ""]).iter().take_while(|row| row.group == group).cloned().collect()
     }
 
     /// Every row, ordered by group, plural and version.
     pub fn all(&self) -> Vec<Arc<Kind>> {
-        self.rows.read().values().cloned().collect()
+        self.rows.read().clone()
     }
 
     /// Those of them that clients see.
     pub fn served(&self) -> Vec<Arc<Kind>> {
-        self.rows.read().values().filter(|row| row.is_served()).cloned().collect()
+        self.rows.read().iter().filter(|row| row.is_served()).cloned().collect()
     }
 }

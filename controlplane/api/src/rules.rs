@@ -75,6 +75,8 @@ pub struct Rules {
     pub prepare_status: fn(&mut Value, &Value, &RequestFacts),
     /// Problems of an object by itself.
     pub validate: fn(&Value, &mut Problems),
+    /// `validate` and `validate_update` look at `spec` alone, so they need not where a change leaves it as it is.
+    pub validates_spec_alone: bool,
     /// Problems of a new object beside those of any.
     pub validate_create: fn(&Value, &mut Problems),
     /// Problems of a change (immutable fields).
@@ -131,6 +133,7 @@ impl Rules {
         prepare_update: keep_status,
         prepare_status: keep_all_but_status,
         validate: |_, _| {},
+        validates_spec_alone: false,
         validate_create: |_, _| {},
         validate_update: |_, _, _| {},
         validate_status: |_, _, _| {},
@@ -224,30 +227,26 @@ pub fn keep_status(new: &mut Value, old: &Value, _: &RequestFacts) {
 
 /// Takes everything but `status` and what a status writer may touch in `metadata` from the old object.
 pub fn keep_all_but_status(new: &mut Value, old: &Value, _: &RequestFacts) {
-    let status = new.get("status").cloned();
-    let metadata = new.get("metadata").cloned();
-    *new = old.clone();
-    if let Some(map) = new.as_object_mut() {
-        match status {
-            Some(status) => map.insert("status".to_owned(), status),
-            None => map.remove("status"),
-        };
-    }
+    keep_all_but(new, old, &["metadata", "status"]);
     // labels, annotations, finalizers and managedFields travel with a status write, as upstream's strategies let them
-    for field in ["labels", "annotations", "finalizers", "managedFields", "resourceVersion"] {
-        let value = metadata.as_ref().and_then(|m| m.get(field)).cloned();
-        if let Some(target) = new.get_mut("metadata").and_then(Value::as_object_mut) {
-            match value {
-                Some(value) => target.insert(field.to_owned(), value),
-                None => target.remove(field),
-            };
-        }
+    keep_all_but(&mut new["metadata"], &old["metadata"], &["labels", "annotations", "finalizers", "managedFields", "resourceVersion"]);
+}
+
+/// Makes all members but some what they are in `old`. Most are so already.
+fn keep_all_but(new: &mut Value, old: &Value, free: &[&str]) {
+    if !new.is_object() {
+        *new = Value::Object(serde_json::Map::new());
+    }
+    let Some(members) = new.as_object_mut() else { return };
+    members.retain(|name, _| free.contains(&name.as_str()) || old.get(name).is_some());
+    for name in old.as_object().into_iter().flat_map(serde_json::Map::keys).filter(|name| !free.contains(&name.as_str())) {
+        copy_field(new, old, name);
     }
 }
 
 /// Makes `new[field]` what it is in `old`.
 pub fn copy_field(new: &mut Value, old: &Value, field: &str) {
-    if let Some(map) = new.as_object_mut() {
+    if let Some(map) = new.as_object_mut().filter(|map| map.get(field) != old.get(field)) {
         match old.get(field) {
             Some(value) => map.insert(field.to_owned(), value.clone()),
             None => map.remove(field),

@@ -212,6 +212,11 @@ impl Schema {
 
     /// The field of this name.
     pub fn field(&self, name: &str) -> Option<&Field> {
+        // few have the same length, so this compares fewer bytes than a binary search
+        const FEW: usize = 64;
+        if self.fields.len() <= FEW {
+            return self.fields.iter().find(|field| field.name == name);
+        }
         self.fields.binary_search_by(|field| field.name.as_ref().cmp(name)).ok().map(|at| &self.fields[at])
     }
 
@@ -259,7 +264,7 @@ pub fn table_name(kind: &Kind) -> String {
         "internal.apiserver.k8s.io" => "apiserverinternal",
         group => group.split('.').next().unwrap_or_default(),
     };
-    format!("{group}.{}.{}", kind.version, kind.kind)
+    [group, ".", &kind.version, ".", &kind.kind].concat()
 }
 
 /// `apiVersion`, `kind` and `metadata` of an object whose kind is unknown.

@@ -117,6 +117,26 @@ impl fmt::Display for Requirement {
     }
 }
 
+/// Two bits for each label, by which most objects that a selector does not take are known without a look at their labels.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LabelMarks(u64);
+
+impl LabelMarks {
+    pub(crate) fn of<'a>(labels: impl Iterator<Item = (&'a str, &'a str)>) -> Self {
+        let bits = |(key, value): (&str, &str)| {
+            let step = |hash: u64, byte: u8| (hash.rotate_left(5) ^ u64::from(byte)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+            let hash = key.bytes().chain(value.bytes()).fold(1, step);
+            1 << (hash >> 58) | 1 << (hash >> 52 & 63)
+        };
+        Self(labels.map(bits).fold(0, |all, bits: u64| all | bits))
+    }
+
+    /// `false` if the object cannot have these labels.
+    pub fn may_be_on(self, object: &crate::Object) -> bool {
+        object.label_marks.0 & self.0 == self.0
+    }
+}
+
 /// A conjunction of requirements on labels. The default selects everything.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct LabelSelector {
@@ -195,6 +215,13 @@ impl LabelSelector {
     /// Whether an object with these labels is selected.
     pub fn matches(&self, labels: &BTreeMap<String, String>) -> bool {
         !self.nothing && self.requirements.iter().all(|r| r.matches(labels.get(&r.key).map(String::as_str)))
+    }
+
+    /// What the labels of all that it takes have in common.
+    pub fn marks(&self) -> LabelMarks {
+        let demands =
+            |r: &&Requirement| matches!(r.operator, Operator::Equals | Operator::DoubleEquals | Operator::In) && r.values.len() == 1;
+        LabelMarks::of(self.requirements.iter().filter(demands).map(|r| (r.key.as_str(), r.values[0].as_str())))
     }
 
     /// [`LabelSelector::matches`] on the JSON of `metadata.labels`.

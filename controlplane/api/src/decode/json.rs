@@ -3,6 +3,7 @@
 use std::fmt;
 
 use serde::de::{DeserializeSeed, Deserializer, Error as _, MapAccess, SeqAccess, Visitor};
+use serde_json::map::Entry;
 use serde_json::{Map, Value};
 
 use super::Unreadable;
@@ -96,10 +97,15 @@ impl<'de> Visitor<'de> for Seed<'_> {
             let here = Place::field(place, &key);
             let seed = Seed { place: Some(&here), depth: depth + 1, budget: &mut *budget, duplicates: &mut *duplicates };
             let value = members.next_value_seed(seed)?;
-            if out.contains_key(&key) {
-                duplicates.add(|| format!("duplicate field {:?}", here.to_string()));
+            match out.entry(key) {
+                Entry::Vacant(entry) => {
+                    entry.insert(value);
+                }
+                Entry::Occupied(mut entry) => {
+                    duplicates.add(|| format!("duplicate field {:?}", Place::field(place, entry.key()).to_string()));
+                    entry.insert(value);
+                }
             }
-            out.insert(key, value);
         }
         Ok(Value::Object(out))
     }

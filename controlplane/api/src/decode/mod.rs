@@ -218,7 +218,15 @@ fn no_kind(value: &Value) -> Option<String> {
 ///
 /// # Errors
 /// As [`object`].
-pub fn checked(kind: &Kind, mut value: Value) -> Result<Decoded, ApiError> {
+pub fn checked(kind: &Kind, value: Value) -> Result<Decoded, ApiError> {
+    checked_change(kind, value, &Value::Null)
+}
+
+/// [`checked`] for what was made of a stored object. Its members that are as in `old` have passed already.
+///
+/// # Errors
+/// As [`object`].
+pub fn checked_change(kind: &Kind, mut value: Value, old: &Value) -> Result<Decoded, ApiError> {
     if let Some(why) = no_kind(&value) {
         return Err(ApiError::bad_request(why));
     }
@@ -238,7 +246,7 @@ pub fn checked(kind: &Kind, mut value: Value) -> Result<Decoded, ApiError> {
     }
     let schema = crate::schema::of(kind);
     let mut strict = Vec::new();
-    match typed(&schema, &mut value, &mut strict) {
+    match typed_change(&schema, &mut value, old, &mut strict) {
         Ok(()) => Ok(Decoded { object: value, strict }),
         Err(why) => Err(cannot_be_handled(kind, &value, &why)),
     }
@@ -284,12 +292,17 @@ pub fn named(name: &str, body: &[u8]) -> Result<Value, ApiError> {
 /// Puts an object into the form that a Go server would write it in: what the schema does not know is dropped, zero values follow their
 /// tags. Use it after defaults and strategies, before storing.
 pub fn normalise(kind: &Kind, value: &mut Value) {
+    normalise_change(kind, value, &Value::Null);
+}
+
+/// [`normalise`] for the members that are not as in the stored object `old`.
+pub fn normalise_change(kind: &Kind, value: &mut Value, old: &Value) {
     if let Some(custom) = &kind.custom {
         custom.node().prune(value);
         return;
     }
     // what a rule wrote has the right types; what it has not is kept as it is
-    let _validation_tells = typed(&crate::schema::of(kind), value, &mut Vec::new());
+    let _validation_tells = typed_change(&crate::schema::of(kind), value, old, &mut Vec::new());
 }
 
 /// Checks and normalises in place. `strict` receives unknown fields.
@@ -297,11 +310,15 @@ pub fn normalise(kind: &Kind, value: &mut Value) {
 /// # Errors
 /// Upstream's text of the first value that has the wrong type.
 pub fn typed(schema: &Schema, value: &mut Value, strict: &mut Vec<String>) -> Result<(), String> {
+    typed_change(schema, value, &Value::Null, strict)
+}
+
+fn typed_change(schema: &Schema, value: &mut Value, old: &Value, strict: &mut Vec<String>) -> Result<(), String> {
     let mut decoder = Decoder { owner: Some(schema), ..Decoder::default() };
     if !value.is_object() {
         return Err(format!("json: cannot unmarshal {} into Go value of type {}", json_type(value), schema.name));
     }
-    decoder.object(schema, value);
+    decoder.object_beside(schema, value, old);
     strict.append(&mut decoder.unknown.into_told());
     decoder.error.map_or(Ok(()), Err)
 }
@@ -327,6 +344,11 @@ impl<'s> Decoder<'s> {
     }
 
     fn object(&mut self, schema: &'s Schema, value: &mut Value) {
+        self.object_beside(schema, value, &Value::Null);
+    }
+
+    /// Members that are as in `passed` are kept without a look into them.
+    fn object_beside(&mut self, schema: &'s Schema, value: &mut Value, passed: &Value) {
         let Value::Object(map) = value else { return };
         let outer = self.owner.replace(schema);
         map.retain(|name, member| {
@@ -340,6 +362,10 @@ impl<'s> Decoder<'s> {
                 }
                 return schema.open;
             };
+            // metadata nearly always differs, and mostly at its end
+            if name != "metadata" && passed.get(name) == Some(member) {
+                return true;
+            }
             let path_end = self.path.len();
             if !self.path.is_empty() {
                 self.path.push('.');
@@ -464,7 +490,7 @@ impl<'s> Decoder<'s> {
             (Type::List(item), Value::Array(items)) => {
                 for (index, entry) in items.iter_mut().enumerate() {
                     let end = self.path.len();
-                    let _infallible = write!(self.path, "[{index}]");
+                    self.path.extend(["[", itoa::Buffer::new().format(index), "]"]);
                     self.element(item, entry);
                     self.path.truncate(end);
                 }

@@ -17,7 +17,11 @@ pub fn age(object: &Value, now: Timestamp) -> String {
 
 /// How long ago a time was, `<unknown>` if it is none.
 pub fn since(time: &str, now: Timestamp) -> String {
-    time.parse::<Timestamp>().map_or_else(|_| "<unknown>".to_owned(), |then| human(now.as_second() - then.as_second()))
+    between(time.parse().ok(), now)
+}
+
+pub(super) fn between(then: Option<Timestamp>, now: Timestamp) -> String {
+    then.map_or_else(|| "<unknown>".to_owned(), |then| human(now.as_second() - then.as_second()))
 }
 
 /// Two figures at most, coarser with age. `seconds` may be slightly negative: clocks differ.

@@ -1,5 +1,6 @@
 //! Pod (`Spec:` Kubernetes API reference, Pod).
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
@@ -17,6 +18,7 @@ pub const RULES: Rules = Rules {
     prepare_update,
     prepare_status,
     validate: pod_validate::validate,
+    validates_spec_alone: true,
     validate_create: pod_validate::validate_create,
     warnings: pod_validate::warnings,
     validate_update: pod_validate::validate_update,
@@ -367,32 +369,64 @@ fn summary(pod: &Value) -> Summary {
 }
 
 fn cells(pod: &Value, now: Timestamp) -> Vec<Value> {
-    let (spec, status) = (&pod["spec"], &pod["status"]);
-    let summary = summary(pod);
-    let restarts = if summary.restarts != 0 && !summary.last_restart.is_empty() {
-        format!("{} ({} ago)", summary.restarts, age::since(&summary.last_restart, now))
-    } else {
-        summary.restarts.to_string()
-    };
-    let gates: Vec<&Value> = items(spec, "readinessGates").collect();
-    let gates = if gates.is_empty() {
-        "<none>".to_owned()
-    } else {
-        let met: BTreeSet<&str> = items(status, "conditions").filter(|c| c["status"] == "True").map(|c| word(c, "type")).collect();
-        let met = gates.iter().filter(|gate| met.contains(word(gate, "conditionType"))).count();
-        format!("{met}/{}", gates.len())
-    };
-    vec![
-        super::text(pod, &["metadata", "name"]).into(),
-        format!("{}/{}", summary.ready, summary.total).into(),
-        summary.reason.into(),
-        restarts.into(),
-        age::age(pod, now).into(),
-        or(status["podIPs"][0]["ip"].as_str().unwrap_or_default(), "<none>").into(),
-        or(word(spec, "nodeName"), "<none>").into(),
-        or(word(status, "nominatedNodeName"), "<none>").into(),
-        gates.into(),
-    ]
+    let row = TableRow::of(pod);
+    row.cells(now).into_iter().map(|cell| Value::String(cell.into_owned())).collect()
+}
+
+/// What a table shows of a pod, at any time. Worth keeping with it: pods are what people list.
+pub struct TableRow {
+    /// The cells that do not tell a time, each ended at its place in `ends`.
+    texts: Box<str>,
+    ends: [usize; 8],
+    created: Option<Timestamp>,
+    /// `None` without a restart.
+    restarted: Option<Option<Timestamp>>,
+}
+
+impl TableRow {
+    pub fn of(pod: &Value) -> Self {
+        let (spec, status, summary) = (&pod["spec"], &pod["status"], summary(pod));
+        let gates: Vec<&Value> = items(spec, "readinessGates").collect();
+        let gates = if gates.is_empty() {
+            "<none>".to_owned()
+        } else {
+            let met: BTreeSet<&str> = items(status, "conditions").filter(|c| c["status"] == "True").map(|c| word(c, "type")).collect();
+            let met = gates.iter().filter(|gate| met.contains(word(gate, "conditionType"))).count();
+            format!("{met}/{}", gates.len())
+        };
+        let texts = [
+            word(&pod["metadata"], "name"),
+            &format!("{}/{}", summary.ready, summary.total),
+            &summary.reason,
+            &summary.restarts.to_string(),
+            or(status["podIPs"][0]["ip"].as_str().unwrap_or_default(), "<none>"),
+            or(word(spec, "nodeName"), "<none>"),
+            or(word(status, "nominatedNodeName"), "<none>"),
+            &gates,
+        ];
+        let mut end = 0;
+        Self {
+            texts: texts.concat().into(),
+            ends: texts.map(|text| {
+                end += text.len();
+                end
+            }),
+            created: word(&pod["metadata"], "creationTimestamp").parse().ok(),
+            restarted: (summary.restarts != 0 && !summary.last_restart.is_empty()).then(|| summary.last_restart.parse().ok()),
+        }
+    }
+
+    /// One for each column.
+    pub fn cells(&self, now: Timestamp) -> [Cow<'_, str>; 9] {
+        let mut start = 0;
+        let [name, ready, reason, restarts, ip, node, nominated, gates] =
+            self.ends.map(|end| Cow::Borrowed(&self.texts[std::mem::replace(&mut start, end)..end]));
+        let restarts = match self.restarted {
+            Some(last) => Cow::Owned(format!("{restarts} ({} ago)", age::between(last, now))),
+            None => restarts,
+        };
+        [name, ready, reason, restarts, Cow::Owned(age::between(self.created, now)), ip, node, nominated, gates]
+    }
 }
 
 /// Conditions of a table row: finished pods are marked, so that clients may hide them.

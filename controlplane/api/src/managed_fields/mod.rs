@@ -3,9 +3,12 @@
 //! Every write but an apply is an `Update`: what it changes becomes its own, and is taken from all others. Call [`track_update`] with what
 //! the client asked for (decoded and defaulted), before admission and strategies add what nobody asked for.
 
+mod in_place;
 pub mod scale;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::sync::LazyLock;
 
 use serde_json::{Map, Value, json};
 
@@ -161,7 +164,6 @@ impl Managers {
 
     /// Forgets who wrote through another group, whose names of fields may mean something else here. Returns whether there was any.
     pub fn forget_other_groups(&mut self, api_version: &str) -> bool {
-        let group = |version: &str| version.split_once('/').map_or("", |(group, _)| group).to_owned();
         let (here, before) = (group(api_version), self.0.len());
         self.0.retain(|_, owned| group(&owned.api_version) == here);
         self.0.len() != before
@@ -179,6 +181,9 @@ impl Managers {
 
     /// Puts the oldest updaters together until there are few enough.
     fn cap(&mut self) {
+        if self.0.len() <= UPDATERS_MAX {
+            return;
+        }
         let mut updaters: Vec<(String, ManagerId)> = self
             .0
             .iter()
@@ -218,6 +223,10 @@ impl Managers {
             }
         }
     }
+}
+
+fn group(api_version: &str) -> &str {
+    api_version.split_once('/').map_or("", |(group, _)| group)
 }
 
 /// Groups whose status writes may change metadata, too.
@@ -263,20 +272,23 @@ pub struct Model<'a> {
 
 /// Takes away the fields that nobody owns: the object's identity, and what only the server sets.
 pub fn strip(set: &mut FieldSet) {
-    set.subtract(&FieldSet::of_fields(&[
-        &["apiVersion"],
-        &["kind"],
-        &["metadata"],
-        &["metadata", "name"],
-        &["metadata", "namespace"],
-        &["metadata", "creationTimestamp"],
-        &["metadata", "selfLink"],
-        &["metadata", "uid"],
-        &["metadata", "clusterName"],
-        &["metadata", "generation"],
-        &["metadata", "managedFields"],
-        &["metadata", "resourceVersion"],
-    ]));
+    static UNOWNED: LazyLock<FieldSet> = LazyLock::new(|| {
+        FieldSet::of_fields(&[
+            &["apiVersion"],
+            &["kind"],
+            &["metadata"],
+            &["metadata", "name"],
+            &["metadata", "namespace"],
+            &["metadata", "creationTimestamp"],
+            &["metadata", "selfLink"],
+            &["metadata", "uid"],
+            &["metadata", "clusterName"],
+            &["metadata", "generation"],
+            &["metadata", "managedFields"],
+            &["metadata", "resourceVersion"],
+        ])
+    });
+    set.subtract(&UNOWNED);
 }
 
 /// An object of which nothing is set, as a Go server would write it.
@@ -301,26 +313,29 @@ pub fn track_update(kind: &Kind, old: Option<&Value>, new: &mut Value, writer: &
 pub fn track(model: &Model<'_>, old: Option<&Value>, new: &mut Value, writer: &Writer<'_>) {
     let stated = new.get_mut("metadata").and_then(Value::as_object_mut).and_then(|metadata| metadata.remove("managedFields"));
     let live = old.and_then(|old| old["metadata"].get("managedFields"));
-    let from_live = || Managers::parse(live).unwrap_or_default();
-    let (mut managers, as_before) = match &stated {
-        Some(list) if writer.subresource.is_empty() => {
-            if resets(list) {
-                (Managers::default(), false)
-            } else if Some(list) == live {
-                (from_live(), true)
-            } else {
-                let given = Managers::parse(Some(list)).unwrap_or_default();
-                if given.0.is_empty() { (from_live(), true) } else { (given, false) }
+    let states_live = stated.as_ref() == live;
+    // what the writer wants in the place of the live list
+    let given = stated.as_ref().filter(|_| writer.subresource.is_empty()).and_then(|list| match list {
+        list if resets(list) => Some(Managers::default()),
+        _ if states_live => None,
+        list => Managers::parse(Some(list)).ok().filter(|given| !given.0.is_empty()),
+    });
+    let touched = Touched::of(model, old, new);
+    let step = live.filter(|_| given.is_none()).and_then(|live| in_place::step(model, live, &touched, writer));
+    let as_before = || stated.filter(|_| states_live).or_else(|| live.cloned());
+    let kept = match step {
+        Some(step) => as_before().map(|list| step.taken(list, writer)),
+        None => {
+            let is_given = given.is_some();
+            let mut managers = given.unwrap_or_else(|| Managers::parse(live).unwrap_or_default());
+            // an object that nobody tracks stays untracked until it is applied
+            if managers.0.is_empty() && old.is_some_and(|old| !old["metadata"]["uid"].is_null()) {
+                return;
             }
+            let has_forgotten = managers.forget_other_groups(model.api_version);
+            if touched.record(model, &mut managers, writer) || is_given || has_forgotten { managers.to_value() } else { as_before() }
         }
-        _ => (from_live(), true),
     };
-    // an object that nobody tracks stays untracked until it is applied
-    if managers.0.is_empty() && old.is_some_and(|old| !old["metadata"]["uid"].is_null()) {
-        return;
-    }
-    let as_before = !managers.forget_other_groups(model.api_version) && as_before;
-    let kept = if update(model, old, new, &mut managers, writer) || !as_before { managers.to_value() } else { live.cloned() };
     if let (Some(list), Some(metadata)) = (kept, new.get_mut("metadata").and_then(Value::as_object_mut)) {
         metadata.insert("managedFields".to_owned(), list);
     }
@@ -328,39 +343,50 @@ pub fn track(model: &Model<'_>, old: Option<&Value>, new: &mut Value, writer: &W
 
 /// Whether anybody's fields changed.
 pub(crate) fn update(model: &Model<'_>, old: Option<&Value>, new: &Value, managers: &mut Managers, writer: &Writer<'_>) -> bool {
-    let made;
-    let old = match old {
-        Some(old) => old,
-        None => {
-            made = blank(model);
-            &made
-        }
-    };
-    let changed = compare(Shape::of(model.schema), old, new).without(&model.reset);
-    let mut own = changed.added.clone();
-    own.unite(&changed.modified);
-    strip(&mut own);
-    let mut lost = changed.removed.clone();
-    strip(&mut lost);
-    if own.is_empty() && lost.is_empty() {
-        return false;
+    Touched::of(model, old, new).record(model, managers, writer)
+}
+
+/// What an update did to fields that can be owned.
+struct Touched {
+    /// Added or modified: the writer's from now on.
+    own: FieldSet,
+    removed: FieldSet,
+}
+
+impl Touched {
+    fn of(model: &Model<'_>, old: Option<&Value>, new: &Value) -> Self {
+        let old = old.map_or_else(|| Cow::Owned(blank(model)), Cow::Borrowed);
+        let Comparison { added: mut own, modified, mut removed } = compare(Shape::of(model.schema), &old, new).without(&model.reset);
+        own.unite(&modified);
+        strip(&mut own);
+        strip(&mut removed);
+        Self { own, removed }
     }
-    managers.give_up(&changed);
-    if !own.is_empty() {
-        let id = ManagerId::of(writer, Operation::Update, model.api_version);
-        let time = Some(crate::decode::time_text(writer.now));
-        match managers.0.get_mut(&id) {
-            Some(previous) => {
-                previous.fields.unite(&own);
-                previous.time = time;
-            }
-            None => {
-                managers.0.insert(id, Owned { api_version: model.api_version.to_owned(), time, fields: own });
+
+    /// Whether there is anything to record.
+    fn record(self, model: &Model<'_>, managers: &mut Managers, writer: &Writer<'_>) -> bool {
+        let changed = Comparison { added: self.own, modified: FieldSet::default(), removed: self.removed };
+        if changed.is_empty() {
+            return false;
+        }
+        managers.give_up(&changed);
+        let own = changed.added;
+        if !own.is_empty() {
+            let id = ManagerId::of(writer, Operation::Update, model.api_version);
+            let time = Some(crate::decode::time_text(writer.now));
+            match managers.0.get_mut(&id) {
+                Some(previous) => {
+                    previous.fields.unite(&own);
+                    previous.time = time;
+                }
+                None => {
+                    managers.0.insert(id, Owned { api_version: model.api_version.to_owned(), time, fields: own });
+                }
             }
         }
+        managers.cap();
+        true
     }
-    managers.cap();
-    true
 }
 
 /// Whether the list says that nobody shall own anything.

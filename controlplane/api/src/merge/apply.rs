@@ -51,7 +51,7 @@ pub fn apply(kind: &Kind, live: Option<&Value>, config: &Value, writer: &Writer<
         Model { schema: &schema, api_version: &kind.api_version(), kind: &kind.kind, reset: reset_fields(kind, writer.subresource) };
     let mut object = to(&model, live, config, writer, force)?;
     let tracked = object["metadata"].as_object_mut().and_then(|metadata| metadata.remove("managedFields"));
-    let mut object = crate::decode::checked(kind, object)?.object;
+    let mut object = crate::decode::checked_change(kind, object, live.unwrap_or(&Value::Null))?.object;
     if let (Some(list), Some(metadata)) = (tracked, object["metadata"].as_object_mut()) {
         metadata.insert("managedFields".to_owned(), list);
     }
@@ -90,15 +90,16 @@ pub fn to(model: &Model<'_>, live: Option<&Value>, config: &Value, writer: &Writ
         ApiError::unknown(format!("failed to create typed patch object ({subject}): {why}"))
     })?;
     managers.forget_other_groups(model.api_version);
-    let outcome = match step(model, live, config, managers.clone(), writer, force) {
-        Err(Refusal::Conflicts(conflicts)) if writer.manager == KUBECTL => match applied_by_itself(model, live) {
+    let again = (writer.manager == KUBECTL).then(|| managers.clone());
+    let outcome = match (step(model, live, config, managers, writer, force), again) {
+        (Err(Refusal::Conflicts(conflicts)), Some(managers)) => match applied_by_itself(model, live) {
             None => Err(Refusal::Conflicts(conflicts)),
             Some(allowed) => {
                 let left: Vec<Conflict> = conflicts.into_iter().filter(|conflict| !allowed.contains(&conflict.path)).collect();
                 if left.is_empty() { step(model, live, config, managers, writer, true) } else { Err(Refusal::Conflicts(left)) }
             }
         },
-        other => other,
+        (other, _) => other,
     };
     let (mut object, managers) = outcome.map_err(|refusal| match refusal {
         Refusal::Conflicts(conflicts) => refuse(&conflicts),
@@ -131,10 +132,12 @@ fn step(
     own.subtract_trees(&model.reset);
     let last = managers.0.remove(&id);
     let time = last.as_ref().and_then(|last| last.time.clone());
+    // most appliers state the same fields each time
+    let last = last.filter(|last| !last.fields.is_within(&own));
     managers.0.insert(id.clone(), Owned { api_version: model.api_version.to_owned(), time, fields: own });
     let object = match &last {
-        Some(last) if !last.fields.is_empty() => prune(shape, merged, &last.fields, &managers),
-        _ => merged,
+        Some(last) => prune(shape, merged, &last.fields, &managers),
+        None => merged,
     };
     if !object.is_object() {
         return Err(Refusal::Error(ApiError::internal("an apply left nothing of the object")));

@@ -170,7 +170,7 @@ impl Element {
     /// As a name in `FieldsV1`.
     pub fn to_text(&self) -> String {
         match self {
-            Self::Field(name) => format!("f:{name}"),
+            Self::Field(name) => ["f:", name].concat(),
             Self::Key(keys) => {
                 let members: Vec<String> = keys.iter().map(|(name, value)| format!("{}:{}", go_json_text(name), value.to_json())).collect();
                 format!("k:{{{}}}", members.join(","))
@@ -217,6 +217,11 @@ impl Node {
     fn is_empty(&self) -> bool {
         !self.member && self.below.is_empty()
     }
+}
+
+/// Whether a step that is written so is a member.
+fn is_member(written: &Value) -> bool {
+    written.as_object().is_some_and(|below| below.is_empty() || below.contains_key("."))
 }
 
 impl FieldSet {
@@ -425,6 +430,27 @@ impl FieldSet {
         let (few, many) = if self.nodes.len() <= other.nodes.len() { (self, other) } else { (other, self) };
         few.nodes.iter().any(|(element, mine)| {
             many.get(element).is_some_and(|theirs| (mine.member && theirs.member) || mine.below.meets(&theirs.below))
+        })
+    }
+
+    /// Whether all its fields are in `other`.
+    pub fn is_within(&self, other: &Self) -> bool {
+        self.nodes.iter().all(|(element, mine)| {
+            other.get(element).is_some_and(|theirs| (theirs.member || !mine.member) && mine.below.is_within(&theirs.below))
+        })
+    }
+
+    /// [`FieldSet::is_within`] for a set as [`FieldSet::to_value`] has written it.
+    pub(crate) fn is_within_written(&self, written: &Value) -> bool {
+        self.nodes.iter().all(|(element, mine)| {
+            written.get(element.to_text()).is_some_and(|theirs| (is_member(theirs) || !mine.member) && mine.below.is_within_written(theirs))
+        })
+    }
+
+    /// [`FieldSet::meets`] for a set as [`FieldSet::to_value`] has written it.
+    pub(crate) fn meets_written(&self, written: &Value) -> bool {
+        self.nodes.iter().any(|(element, mine)| {
+            written.get(element.to_text()).is_some_and(|theirs| (mine.member && is_member(theirs)) || mine.below.meets_written(theirs))
         })
     }
 

@@ -34,14 +34,14 @@ impl Comparison {
     }
 
     /// Notes what became of a step, and what changed below it.
-    fn put(&mut self, element: &Element, became: Became, below: Self) {
+    fn put(&mut self, element: impl Fn() -> Element, became: Became, below: Self) {
         for (set, member, below) in [
             (&mut self.added, became.added, below.added),
             (&mut self.modified, became.modified, below.modified),
             (&mut self.removed, became.removed, below.removed),
         ] {
             if member || !below.is_empty() {
-                set.put(element.clone(), member, below);
+                set.put(element(), member, below);
             }
         }
     }
@@ -67,7 +67,7 @@ pub fn same(left: &Value, right: &Value) -> bool {
         (Value::Number(a), Value::Number(b)) => a == b || (a.is_f64() != b.is_f64() && a.as_f64() == b.as_f64()),
         (Value::Array(a), Value::Array(b)) => a.len() == b.len() && a.iter().zip(b).all(|(a, b)| same(a, b)),
         (Value::Object(a), Value::Object(b)) => {
-            a.len() == b.len() && a.iter().all(|(key, value)| b.get(key).is_some_and(|other| same(value, other)))
+            a.len() == b.len() && a.iter().zip(b).all(|((key, value), (name, other))| key == name && same(value, other))
         }
         _ => left == right,
     }
@@ -88,7 +88,7 @@ fn walk(shape: Shape<'_>, old: Option<&Value>, new: Option<&Value>) -> (Became, 
                     continue;
                 }
                 let (became, below) = walk(shape.entry(name), old, new);
-                out.put(&Element::Field(name.clone()), became, below);
+                out.put(|| Element::Field(name.clone()), became, below);
             }
         }
         Shape::Set | Shape::Items(..) => {
@@ -139,6 +139,6 @@ fn lists(shape: Shape<'_>, old: &[Value], new: &[Value], out: &mut Comparison) {
                 (Became { added: true, ..became }, below)
             }
         };
-        out.put(name, became, below);
+        out.put(|| name.clone(), became, below);
     }
 }

@@ -16,6 +16,7 @@ fn walk(shape: Shape<'_>, live: Option<&Value>, config: Option<&Value>) -> Optio
     let whole = || config.or(live).cloned();
     match shape.deduced([live, config]) {
         Shape::Leaf => whole(),
+        _ if config.is_none() => whole(),
         Shape::Struct(_) | Shape::Map(_) | Shape::Deduced => {
             let (theirs, ours) = (entries(live), entries(config));
             if theirs.is_none() && ours.is_none() {

@@ -1,17 +1,25 @@
 //! An object is canonical JSON bytes with its hot metadata parsed once.
 
+mod outline;
+mod tree;
+
 use std::any::{Any, TypeId};
 use std::collections::BTreeMap;
-use std::fmt::Write as _;
-use std::sync::{Arc, OnceLock};
+use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use parking_lot::RwLock;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use serde_json::value::RawValue;
 
+pub use self::outline::PodOutline;
+pub use self::tree::forget_unused_values;
+use self::tree::{KEEPER, Tree};
 use crate::kind::{GroupResource, Kind};
+use crate::selector::LabelMarks;
 
 /// An object's `metadata.uid`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord, Deserialize)]
@@ -37,15 +45,20 @@ impl ObjectKey {
     /// Layout: `GROUP/PLURAL/NAMESPACE/NAME`, the namespace empty when cluster-scoped. Slashes occur in no part, so prefixes of whole
     /// parts select exactly a resource or one of its namespaces.
     pub fn to_bytes(&self) -> Bytes {
-        Bytes::from(format!("{}/{}/{}/{}", self.resource.group, self.resource.resource, self.namespace, self.name))
+        Self::bytes_of(&self.resource, &self.namespace, &self.name)
+    }
+
+    /// [`ObjectKey::to_bytes`] for a caller that has only the parts.
+    pub fn bytes_of(resource: &GroupResource, namespace: &str, name: &str) -> Bytes {
+        Bytes::from([&resource.group, "/", &resource.resource, "/", namespace, "/", name].concat())
     }
 
     /// The prefix of all objects of a resource, or of those in one namespace.
     pub fn prefix(resource: &GroupResource, namespace: Option<&str>) -> Bytes {
-        Bytes::from(match namespace {
-            Some(namespace) => format!("{}/{}/{namespace}/", resource.group, resource.resource),
-            None => format!("{}/{}/", resource.group, resource.resource),
-        })
+        match namespace {
+            Some(namespace) => Self::bytes_of(resource, namespace, ""),
+            None => Bytes::from([&resource.group, "/", &resource.resource, "/"].concat()),
+        }
     }
 
     /// Reads [`ObjectKey::to_bytes`] back.
@@ -98,13 +111,24 @@ struct HotMetadata {
     finalizers: Option<Vec<String>>,
 }
 
-#[derive(Deserialize, Default)]
-struct Hot {
-    #[serde(default)]
-    metadata: HotMetadata,
+#[derive(Deserialize)]
+struct Members<'a> {
+    #[serde(borrow)]
+    metadata: Option<&'a RawValue>,
+    #[serde(borrow)]
+    spec: Option<&'a RawValue>,
+    #[serde(borrow)]
+    status: Option<&'a RawValue>,
 }
 
-/// A stored object. Immutable and shared; what is parsed out of it is parsed at most once per type.
+#[derive(Clone, Copy)]
+enum Member {
+    Metadata,
+    Spec,
+    Status,
+}
+
+/// A stored object. Immutable and shared.
 pub struct Object {
     /// Its row (of the stored version).
     pub kind: Arc<Kind>,
@@ -133,7 +157,11 @@ pub struct Object {
     /// Where in `stored` the `resourceVersion` member belongs.
     split: u32,
     views: RwLock<Vec<(TypeId, Arc<dyn Any + Send + Sync>)>>,
-    value: OnceLock<Arc<Value>>,
+    /// Where in `stored` the value of each [`Member`] is; empty for one that is missing.
+    members: [Range<u32>; 3],
+    pub(crate) label_marks: LabelMarks,
+    pod: Option<Box<PodOutline>>,
+    tree: Tree,
 }
 
 /// Bytes that are not a stored object.
@@ -147,8 +175,12 @@ impl Object {
     /// # Errors
     /// [`DecodeError`] when the bytes are not JSON of an object.
     pub fn decode(kind: Arc<Kind>, stored: Bytes, split: u32, revision: u64) -> Result<Self, DecodeError> {
-        let hot: Hot = serde_json::from_slice(&stored)?;
-        let metadata = hot.metadata;
+        let Members { metadata, spec, status } = serde_json::from_slice(&stored)?;
+        let texts = [metadata, spec, status].map(|member| member.map_or("", RawValue::get));
+        let metadata: HotMetadata = metadata.map(|text| serde_json::from_str(text.get())).transpose()?.unwrap_or_default();
+        let labels = metadata.labels.unwrap_or_default();
+        let pod = (kind.plural == "pods" && kind.group.is_empty()).then(|| Box::new(PodOutline::read(texts[1], texts[2])));
+        let members = texts.map(|text| place_in(&stored, text));
         Ok(Self {
             kind,
             namespace: metadata.namespace,
@@ -156,7 +188,8 @@ impl Object {
             uid: metadata.uid,
             resource_version: revision,
             generation: metadata.generation,
-            labels: metadata.labels.unwrap_or_default(),
+            label_marks: LabelMarks::of(labels.iter().map(|(key, value)| (key.as_str(), value.as_str()))),
+            labels,
             owner_references: metadata.owner_references.unwrap_or_default(),
             creation_timestamp: metadata.creation_timestamp,
             deletion_timestamp: metadata.deletion_timestamp,
@@ -164,7 +197,9 @@ impl Object {
             stored,
             split,
             views: RwLock::default(),
-            value: OnceLock::new(),
+            members,
+            pod,
+            tree: Tree::default(),
         })
     }
 
@@ -194,18 +229,78 @@ impl Object {
         out.freeze()
     }
 
-    /// The whole object as JSON, with its `resourceVersion`; parsed at most once. Not so a CustomResourceDefinition, which would take ten times its bytes.
+    /// Appends its `metadata` as JSON, with the `resourceVersion`.
+    pub fn write_metadata(&self, out: &mut BytesMut) {
+        match self.member(Member::Metadata) {
+            [] => out.put_slice(b"{}"),
+            metadata => {
+                splice(metadata, self.split.saturating_sub(self.members[Member::Metadata as usize].start), self.resource_version, out)
+            }
+        }
+    }
+
+    /// Whether both have the same `spec`, seen without parsing it.
+    pub fn has_spec_of(&self, other: &Self) -> bool {
+        self.member(Member::Spec) == other.member(Member::Spec)
+    }
+
+    /// As [`Object::has_spec_of`], for `status`.
+    pub fn has_status_of(&self, other: &Self) -> bool {
+        self.member(Member::Status) == other.member(Member::Status)
+    }
+
+    fn member(&self, which: Member) -> &[u8] {
+        let Range { start, end } = self.members[which as usize];
+        self.stored.get(start as usize..end as usize).unwrap_or_default()
+    }
+
+    /// What is known of a pod without parsing it; of any other object, nothing.
+    pub fn pod(&self) -> &PodOutline {
+        self.pod.as_deref().unwrap_or(&outline::NO_POD)
+    }
+
+    /// The whole object as JSON, with its `resourceVersion`. It is kept while it is in use; that of a CustomResourceDefinition not at all.
     pub fn value(&self) -> Arc<Value> {
-        if self.kind.is(&crate::custom::DEFINITIONS) { self.parse() } else { Arc::clone(self.value.get_or_init(|| self.parse())) }
+        if self.is_definition() { self.parse() } else { self.tree.get(&KEEPER, self.stored.len(), || self.parse()) }
     }
 
     /// As [`Object::value`] for one look: what is parsed for it is not kept.
     pub fn value_in_passing(&self) -> Arc<Value> {
-        self.value.get().map_or_else(|| self.parse(), Arc::clone)
+        self.tree.peek().unwrap_or_else(|| self.parse())
+    }
+
+    /// As [`Object::value_in_passing`], but of `metadata`, which is half of most objects, only the name need be there.
+    pub fn spec_and_status(&self) -> Arc<Value> {
+        self.tree.peek().unwrap_or_else(|| {
+            let mut value = serde_json::json!({"metadata": {"name": self.name}});
+            for (name, which) in [("spec", Member::Spec), ("status", Member::Status)] {
+                value[name] = read(self.member(which));
+            }
+            Arc::new(value)
+        })
+    }
+
+    /// Takes the value that it was encoded from, which saves parsing it.
+    pub fn remember_value(&self, value: Value) {
+        if !self.is_definition() && self.tree.peek().is_none() {
+            self.tree.get(&KEEPER, self.stored.len(), || self.with_version(value));
+        }
+    }
+
+    /// Drops its parsed JSON: it was replaced.
+    pub fn forget_value(&self) {
+        self.tree.forget();
+    }
+
+    fn is_definition(&self) -> bool {
+        self.kind.is(&crate::custom::DEFINITIONS)
     }
 
     fn parse(&self) -> Arc<Value> {
-        let mut value: Value = serde_json::from_slice(&self.stored).unwrap_or_default();
+        self.with_version(read(&self.stored))
+    }
+
+    fn with_version(&self, mut value: Value) -> Arc<Value> {
         if let Some(metadata) = value.get_mut("metadata").and_then(Value::as_object_mut) {
             metadata.insert("resourceVersion".to_owned(), Value::String(self.resource_version.to_string()));
         }
@@ -255,10 +350,23 @@ impl std::fmt::Debug for Object {
     }
 }
 
+/// Null for what is no JSON.
+fn read(json: &[u8]) -> Value {
+    // checked as text at once, not string by string
+    std::str::from_utf8(json).ok().and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+/// Where a part of `whole` is in it.
+fn place_in(whole: &[u8], part: &str) -> Range<u32> {
+    let start = if part.is_empty() { 0 } else { part.as_ptr().addr() - whole.as_ptr().addr() };
+    let [start, end] = [start, start + part.len()].map(|at| u32::try_from(at).unwrap_or(u32::MAX));
+    start..end
+}
+
 /// Canonical JSON without `metadata.resourceVersion`, and the offset where that member belongs in it. Keys are sorted, so it stands
 /// before the first member of `metadata` whose name is greater.
 pub fn encode(value: &Value) -> (Bytes, u32) {
-    let mut out = Vec::with_capacity(512);
+    let mut out = Vec::with_capacity(2048);
     let mut split = 0;
     out.push(b'{');
     if let Some(map) = value.as_object() {
@@ -314,7 +422,7 @@ pub fn splice(stored: &[u8], split: u32, revision: u64, out: &mut BytesMut) {
         out.put_u8(b',');
     }
     out.put_slice(b"\"resourceVersion\":\"");
-    let _infallible = write!(out, "{revision}");
+    out.put_slice(itoa::Buffer::new().format(revision).as_bytes());
     out.put_u8(b'"');
     if head.last() == Some(&b'{') && tail.first().is_some_and(|byte| *byte != b'}') {
         out.put_u8(b',');
@@ -347,6 +455,20 @@ mod tests {
         check(json!({"name": "x", "namespace": "y", "uid": "u"}));
         check(json!({"name": "x", "resourceVersion": "7", "uid": "u"}));
         check(json!({"resourceVersion": "7"}));
+    }
+
+    #[test]
+    fn members_are_found_without_parsing() {
+        let object = |value: Value| Object::from_value(Arc::new(Kind::namespaced("", "v1", "Pod", "pods", "pod")), &value, 7).unwrap();
+        let first = object(json!({"a\"": {"spec": 1}, "metadata": {"name": "ä", "uid": "u"}, "spec": {"nodeName": "n"}}));
+        let second = object(json!({"metadata": {}, "spec": {"nodeName": "n"}, "status": {"phase": "Running"}}));
+        assert!(first.has_spec_of(&second) && !first.has_status_of(&second) && !first.has_spec_of(&object(json!({}))));
+        assert_eq!((first.pod().node.as_str(), &*second.pod().phase), ("n", "Running"));
+        for object in [first, second] {
+            let mut out = BytesMut::new();
+            object.write_metadata(&mut out);
+            assert_eq!(out, object.value()["metadata"].to_string());
+        }
     }
 
     #[test]

@@ -1,0 +1,82 @@
+//! Most updates give new values to fields that their writer alone owns already, as a kubelet's or a leader's renewal do. Then the stored list
+//! need not be read and written again: at most a time changes in it.
+
+use serde_json::Value;
+
+use super::{ManagerId, Model, Operation, Touched, UPDATERS_MAX, group};
+use crate::json::{set, word};
+use crate::merge::apply::Writer;
+
+/// The entry that gets a new time, if any does.
+pub(super) struct Step(Option<usize>);
+
+/// What becomes of a stored list; `None` if it takes more than a step.
+pub(super) fn step(model: &Model<'_>, list: &Value, touched: &Touched, writer: &Writer<'_>) -> Option<Step> {
+    let entries = list.as_array().filter(|entries| (1..=UPDATERS_MAX).contains(&entries.len()))?;
+    if !touched.removed.is_empty() || entries.iter().any(|entry| group(word(entry, "apiVersion")) != group(model.api_version)) {
+        return None;
+    }
+    if touched.own.is_empty() {
+        return Some(Step(None));
+    }
+    let id = ManagerId::of(writer, Operation::Update, model.api_version);
+    let own = entries.iter().position(|entry| {
+        let [operation, _, rest @ ..] = order(entry);
+        operation == id.operation.as_str() && rest == [&id.manager, &id.api_version, &id.subresource]
+    })?;
+    let stays = |(at, entry): (usize, &Value)| match &entry["fieldsV1"] {
+        fields if at == own => touched.own.is_within_written(fields),
+        fields => !touched.own.meets_written(fields),
+    };
+    entries.iter().enumerate().all(stays).then_some(Step(Some(own)))
+}
+
+impl Step {
+    /// The list that it was found for, afterwards.
+    pub(super) fn taken(self, mut list: Value, writer: &Writer<'_>) -> Value {
+        if let (Some(own), Some(entries)) = (self.0, list.as_array_mut()) {
+            set(&mut entries[own], "time", crate::decode::time_text(writer.now));
+            entries.sort_by(|left, right| order(left).cmp(&order(right)));
+        }
+        list
+    }
+}
+
+/// As [`super::Managers::to_value`] sorts.
+fn order(entry: &Value) -> [&str; 5] {
+    ["operation", "time", "manager", "apiVersion", "subresource"].map(|member| word(entry, member))
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    use super::super::{Managers, track, update};
+    use super::*;
+    use crate::merge::field_set::FieldSet;
+
+    proptest! {
+        #[test]
+        fn a_step_comes_to_what_reading_and_writing_the_list_does(
+            writes in prop::collection::vec((0..3_usize, 0..3_usize, prop::option::weighted(0.8, 0..3_u8)), 1..40),
+        ) {
+            let schema = crate::schema::named("core.v1.ConfigMap").unwrap();
+            let model = Model { schema: &schema, api_version: "v1", kind: "ConfigMap", reset: FieldSet::default() };
+            let mut old = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {}, "data": {}});
+            for (second, (manager, key, value)) in (0..).zip(writes) {
+                let writer = Writer { manager: ["a", "b", "c"][manager], subresource: "", now: jiff::Timestamp::from_second(second / 3).unwrap() };
+                let mut new = old.clone();
+                match value {
+                    Some(value) => new["data"][key.to_string()] = value.to_string().into(),
+                    None => drop(crate::json::unset(&mut new["data"], &key.to_string())),
+                }
+                let mut managers = Managers::parse(old["metadata"].get("managedFields")).unwrap();
+                update(&model, Some(&old), &new, &mut managers, &writer);
+                track(&model, Some(&old), &mut new, &writer);
+                prop_assert_eq!(new["metadata"].get("managedFields").cloned(), managers.to_value());
+                old = new;
+            }
+        }
+    }
+}
