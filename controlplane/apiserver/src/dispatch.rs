@@ -126,7 +126,7 @@ fn weight(server: &ApiServer, call: &Call, info: &RequestInfo) -> usize {
     }
     let stored = server.registry.by_resource(&info.group, &info.version, &info.resource).and_then(|kind| {
         let namespace = if kind.namespaced_scope() { info.namespace.as_str() } else { "" };
-        server.store.view().get(&ObjectKey::new(kind.storage(), namespace, &info.name).to_bytes())
+        server.store.view().get(&ObjectKey::bytes_of(&kind.storage(), namespace, &info.name))
     });
     sent + stored.map_or(0, |record| record.value.len())
 }

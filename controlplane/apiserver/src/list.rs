@@ -10,7 +10,10 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
-use trierarch_api::{ApiError, FieldSelector, IndexTerm, Kind, LabelSelector, Object, ObjectKey, Path, Problems, Snapshot as _};
+use trierarch_api::selector::LabelMarks;
+use trierarch_api::{
+    ApiError, FieldSelector, GroupResource, IndexTerm, Kind, LabelSelector, Object, ObjectKey, Path, Problems, Snapshot as _,
+};
 use trierarch_raft::{Record, StoreError};
 
 use crate::call::{Admitted, Answer};
@@ -19,12 +22,15 @@ use crate::list_writer::Writer;
 use crate::read;
 use crate::request::Options;
 use crate::table::Include;
-use crate::view::{StoreSnapshot, object_of, store_error};
+use crate::view::{StoreSnapshot, object_in, object_of, store_error};
+
+const PODS: GroupResource = GroupResource::new("", "pods");
 
 /// Which objects of a resource a client wants.
 #[derive(Clone, Debug, Default)]
 pub struct Selection {
     labels: LabelSelector,
+    marks: LabelMarks,
     fields: FieldSelector,
     /// The row that was asked for, where its selectable fields may differ from those of the stored object's.
     asked: Option<Arc<Kind>>,
@@ -45,7 +51,12 @@ impl Selection {
                 return Err(ApiError::bad_request(unknown_field(kind, &term.field)));
             }
         }
-        Ok(Self { labels, fields, asked: (kind.custom.is_some() || kind.stored_as.is_some()).then(|| Arc::new(kind.clone())) })
+        Ok(Self {
+            marks: labels.marks(),
+            labels,
+            fields,
+            asked: (kind.custom.is_some() || kind.stored_as.is_some()).then(|| Arc::new(kind.clone())),
+        })
     }
 
     /// Whether it takes everything.
@@ -55,13 +66,14 @@ impl Selection {
 
     /// Whether it takes this one.
     pub fn matches(&self, object: &Object) -> bool {
-        if !self.labels.matches(&object.labels) {
+        if !self.marks.may_be_on(object) || !self.labels.matches(&object.labels) {
             return false;
         }
         self.fields.is_everything()
             || self.fields.matches(|field| match field {
                 "metadata.name" => Some(object.name.clone()),
                 "metadata.namespace" => Some(object.namespace.clone()),
+                other if object.kind.is(&PODS) && object.pod().field(other).is_some() => object.pod().field(other).map(str::to_owned),
                 other => match self.asked.as_ref().unwrap_or(&object.kind) {
                     row if row.custom.is_none() && row.stored_as.is_some() => {
                         row.field(&crate::pipeline::convert::converted(&object.kind, row, &object.value()), other)
@@ -103,6 +115,9 @@ pub struct Continue {
     /// When the first page was made, in seconds since 1970. Tokens of older masters do not say.
     #[serde(rename = "t", default, skip_serializing_if = "Option::is_none")]
     pub since: Option<i64>,
+    /// How many objects follow, if all were asked for: counting them for each page would take the square of their number.
+    #[serde(rename = "n", default, skip_serializing_if = "Option::is_none")]
+    remaining: Option<usize>,
 }
 
 const TOKEN_VERSION: &str = "meta.k8s.io/v1";
@@ -112,7 +127,7 @@ const TOKEN_SECONDS: i64 = 300;
 impl Continue {
     /// A position.
     pub fn new(revision: u64, after: &str) -> Self {
-        Self { version: TOKEN_VERSION.to_owned(), revision, after: after.to_owned(), since: None }
+        Self { version: TOKEN_VERSION.to_owned(), revision, after: after.to_owned(), since: None, remaining: None }
     }
 
     /// Whether it is too old to be answered from the past. While nothing is written there is no past.
@@ -164,6 +179,7 @@ struct Source {
     after: Option<Bytes>,
     /// [`Continue::since`], if this is not the first page.
     since: Option<i64>,
+    remaining: Option<usize>,
 }
 
 /// All that an answer follows from.
@@ -236,7 +252,8 @@ impl Question {
         if let Some(last) = page.last_key.filter(|_| page.more) {
             let after = String::from_utf8_lossy(last.strip_prefix(&self.whole[..]).unwrap_or(&last)).into_owned();
             let since = self.source.since.unwrap_or_else(|| crate::clock::now().as_second());
-            list_meta["continue"] = json!(Continue { since: Some(since), ..Continue::new(self.source.revision, &after) }.encode());
+            list_meta["continue"] =
+                json!(Continue { since: Some(since), remaining: page.remaining, ..Continue::new(self.source.revision, &after) }.encode());
             if let Some(remaining) = page.remaining.filter(|remaining| *remaining > 0) {
                 list_meta["remainingItemCount"] = json!(remaining);
             }
@@ -295,7 +312,7 @@ fn invalid(complain: impl FnOnce(&Path, &mut Problems)) -> ApiError {
 }
 
 fn present(snapshot: StoreSnapshot) -> Source {
-    Source { revision: snapshot.revision(), snapshot, past: None, after: None, since: None }
+    Source { revision: snapshot.revision(), snapshot, past: None, after: None, since: None, remaining: None }
 }
 
 async fn continued(admitted: &Admitted<'_>, prefix: &Bytes, whole: &Bytes, token: &Continue) -> Result<Source, ApiError> {
@@ -308,7 +325,7 @@ async fn continued(admitted: &Admitted<'_>, prefix: &Bytes, whole: &Bytes, token
         return Err(token.expired());
     }
     match at(admitted, prefix, snapshot, token.revision).await {
-        Ok(source) => Ok(Source { after, since: token.since, ..source }),
+        Ok(source) => Ok(Source { after, since: token.since, remaining: token.remaining, ..source }),
         Err(StoreError::Compacted { .. }) => Err(token.expired()),
         Err(other) => Err(store_error(&other)),
     }
@@ -342,13 +359,13 @@ impl Question {
             _ => None,
         };
         let view = &source.snapshot.view;
-        let records: Box<dyn Iterator<Item = Arc<Record>> + '_> = match (&source.past, &one, &term) {
-            (Some(past), _, _) => Box::new(past.iter().filter(move |record| after.is_none_or(|after| record.key[..] > *after)).cloned()),
-            (None, Some(key), _) => Box::new(view.get(key).into_iter()),
-            (None, None, Some(term)) => {
-                Box::new(view.by_term(term, prefix).filter(move |record| after.is_none_or(|after| record.key[..] > *after)).cloned())
-            }
-            (None, None, None) => Box::new(view.range(prefix, after).cloned()),
+        let one = one.map(|key| view.get(&key));
+        let is_later = move |record: &&Arc<Record>| after.is_none_or(|after| record.key[..] > *after);
+        let records: Box<dyn Iterator<Item = &Arc<Record>> + '_> = match (&source.past, &one, &term) {
+            (Some(past), _, _) => Box::new(past.iter().filter(is_later)),
+            (None, Some(one), _) => Box::new(one.iter()),
+            (None, None, Some(term)) => Box::new(view.by_term(term, prefix).filter(is_later)),
+            (None, None, None) => view.range(prefix, after),
         };
         let looked_at = Cell::new(0_usize);
         let records = records.take_while(|_| {
@@ -357,12 +374,17 @@ impl Question {
         });
         let all = selection.is_everything();
         let registry = &server.registry;
-        let mut wanted = records.filter(|record| all || object_of(registry, record).is_some_and(|object| selection.matches(&object)));
-        let items: Vec<Arc<Record>> = if *limit == 0 { wanted.by_ref().collect() } else { wanted.by_ref().take(*limit).collect() };
+        let mut wanted = records.filter(|record| all || object_in(registry, record).is_some_and(|object| selection.matches(object)));
+        let items: Vec<Arc<Record>> = wanted.by_ref().take(if *limit == 0 { usize::MAX } else { *limit }).cloned().collect();
         let (more, remaining) = if *limit == 0 || items.len() < *limit {
             (false, None)
         } else if all {
-            let rest = wanted.count();
+            // a client may have made the token up, so the records say whether there are more
+            let rest = match (wanted.next(), source.remaining) {
+                (None, _) => 0,
+                (Some(_), Some(before)) if before > items.len() => before - items.len(),
+                (Some(_), _) => 1 + wanted.count(),
+            };
             (rest > 0, Some(rest))
         } else {
             (wanted.next().is_some(), None)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bytes::{BufMut as _, Bytes, BytesMut};
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use trierarch_api::kinds::pod;
 use trierarch_api::{Kind, Object, object, protobuf};
 use trierarch_raft::Record;
 
@@ -15,7 +16,7 @@ use crate::heavy::HEAVY_BYTES;
 use crate::negotiate::{self, Chosen, Encoding, Form};
 use crate::pipeline::encode;
 use crate::table::{self, Include};
-use crate::view::object_of;
+use crate::view::object_in;
 
 /// Longer answers are made in pieces of this size, as they are read.
 const PIECE_BYTES: usize = 32 * 1024;
@@ -32,7 +33,7 @@ pub(crate) struct Writer {
 }
 
 /// An object as an item of a list in protobuf. Kept with the object: it is a tenth of the parsed JSON, and informers all ask for the same.
-struct ProtobufItem(Bytes);
+struct ProtobufItem(Box<[u8]>);
 
 impl Writer {
     /// The objects of these records as an answer, if no more than so many bytes of them must be encoded at once.
@@ -92,19 +93,24 @@ impl Writer {
         if chosen.form == Form::Object && kind.stored_as.is_none() {
             return object::splice(&record.value, record.split, record.revision, out);
         }
-        let Some(object) = object_of(&server.registry, record) else { return out.put_slice(b"{}") };
+        let Some(object) = object_in(&server.registry, record) else { return out.put_slice(b"{}") };
         match chosen.form {
-            Form::Object => encode::append_json(&object, kind, out),
-            Form::Metadata => put_partial(&object.value_in_passing(), out),
+            Form::Object => encode::append_json(object, kind, out),
+            Form::Metadata => put_partial(object, out),
             Form::Table => {
-                let value = self.value(&object);
                 out.put_slice(br#"{"cells":"#);
-                put_json(&Value::Array(kind.cells(&value, now)), out);
+                if kind.plural == "pods" && kind.group.is_empty() {
+                    put_json(&object.derived(|| pod::TableRow::of(&object.value_in_passing())).cells(now), out);
+                } else {
+                    put_json(&kind.cells(&self.value(object), now), out);
+                }
                 out.put_slice(br#","object":"#);
                 match include {
                     Include::None => out.put_slice(b"null"),
-                    Include::Metadata => put_partial(&value, out),
-                    Include::Object => put_json(&value, out),
+                    // another row may show other annotations
+                    Include::Metadata if encode::converts(kind, &object.kind) => put_json(&encode::partial_of(&self.value(object)), out),
+                    Include::Metadata => put_partial(object, out),
+                    Include::Object => encode::append_json(object, kind, out),
                 }
                 out.put_u8(b'}');
             }
@@ -113,15 +119,17 @@ impl Writer {
 
     fn in_protobuf(&self, items: &[Arc<Record>], list_meta: &Value) -> Pieces {
         let (api_version, list) = (self.kind.api_version(), self.kind.list_kind());
-        let encode = |object: &Object| Bytes::from(protobuf::list_item(&api_version, &list, &self.value(object)).unwrap_or_default());
-        let item = |object: Arc<Object>| match self.kind.stored_as {
-            None => object.derived(|| ProtobufItem(encode(&object))).0.clone(),
-            Some(_) => encode(&object),
+        let encode =
+            |object: &Object| ProtobufItem(protobuf::list_item(&api_version, &list, &self.value(object)).unwrap_or_default().into());
+        let item = |object: &Object| match self.kind.stored_as {
+            None => object.derived(|| encode(object)),
+            Some(_) => Arc::new(encode(object)),
         };
-        let items: Vec<Bytes> = self.objects(items).map(item).collect();
-        let (head, tail) = protobuf::list_frame(&api_version, &list, list_meta, items.iter().map(Bytes::len).sum()).unwrap_or_default();
+        let items: Vec<Arc<ProtobufItem>> = self.objects(items).map(item).collect();
+        let (head, tail) =
+            protobuf::list_frame(&api_version, &list, list_meta, items.iter().map(|item| item.0.len()).sum()).unwrap_or_default();
         let mut items = items.into_iter();
-        let write_item = move |out: &mut BytesMut| items.next().map(|item| out.put_slice(&item)).is_some();
+        let write_item = move |out: &mut BytesMut| items.next().map(|item| out.put_slice(&item.0)).is_some();
         Pieces { head: head.into(), write_item: Box::new(write_item), tail: Some(tail.into()) }
     }
 
@@ -131,24 +139,24 @@ impl Writer {
         let objects = self.objects(items);
         let value = match chosen.form {
             Form::Object => {
-                let items: Vec<Value> = objects.map(|object| Arc::unwrap_or_clone(self.value(&object))).collect();
+                let items: Vec<Value> = objects.map(|object| Arc::unwrap_or_clone(self.value(object))).collect();
                 json!({"kind": kind.list_kind(), "apiVersion": kind.api_version(), "metadata": list_meta, "items": items})
             }
             Form::Metadata => {
-                let items: Vec<Value> = objects.map(|object| encode::partial(&object)).collect();
+                let items: Vec<Value> = objects.map(encode::partial).collect();
                 json!({"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1", "metadata": list_meta, "items": items})
             }
             Form::Table => {
                 let now = crate::clock::now();
-                let rows = objects.map(|object| table::row(kind, &self.value(&object), *include, now)).collect();
+                let rows = objects.map(|object| table::row(kind, &self.value(object), *include, now)).collect();
                 table::table(kind, rows, list_meta.clone(), true)
             }
         };
         encode::write(&value, *chosen)
     }
 
-    fn objects(&self, items: &[Arc<Record>]) -> impl Iterator<Item = Arc<Object>> {
-        items.iter().filter_map(|record| object_of(&self.server.registry, record))
+    fn objects<'a>(&'a self, items: &'a [Arc<Record>]) -> impl Iterator<Item = &'a Object> {
+        items.iter().filter_map(|record| object_in(&self.server.registry, record))
     }
 
     /// The object as this row shows it. One list must not leave every object parsed, at ten times its size.
@@ -157,7 +165,7 @@ impl Writer {
     }
 }
 
-fn put_json(value: &Value, out: &mut BytesMut) {
+fn put_json(value: &impl serde::Serialize, out: &mut BytesMut) {
     thread_local! {
         /// JSON is written in many small parts, which a `Vec` takes faster.
         static TEXT: std::cell::RefCell<Vec<u8>> = const { std::cell::RefCell::new(Vec::new()) };
@@ -169,9 +177,9 @@ fn put_json(value: &Value, out: &mut BytesMut) {
     });
 }
 
-fn put_partial(object: &Value, out: &mut BytesMut) {
+fn put_partial(object: &Object, out: &mut BytesMut) {
     out.put_slice(br#"{"apiVersion":"meta.k8s.io/v1","kind":"PartialObjectMetadata","metadata":"#);
-    put_json(&object["metadata"], out);
+    object.write_metadata(out);
     out.put_u8(b'}');
 }
 

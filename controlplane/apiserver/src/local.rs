@@ -227,26 +227,22 @@ async fn pump(server: &Arc<ApiServer>, sender: &mpsc::Sender<Heard>, mut from: u
         if lagged && sender.send(Heard::Resync).await.is_err() {
             return;
         }
-        while let Some(watcher) = &mut watcher {
+        'hearing: while let Some(watcher) = &mut watcher {
             let events = tokio::select! {
                 events = watcher.next() => events,
                 () = sender.closed() => return,
                 () = server.stopping.cancelled() => return,
             };
             let Ok(events) = events else { break };
-            for event in &events {
-                let Some(change) = change(server, event) else { continue };
-                match sender.try_send(Heard::Changed(Arc::new(change))) {
-                    Ok(()) => {}
-                    Err(mpsc::error::TrySendError::Closed(_)) => return,
-                    Err(mpsc::error::TrySendError::Full(_)) => {
-                        // what is in the queue is heard first; then everything is looked at again
-                        if sender.send(Heard::Resync).await.is_err() {
-                            return;
-                        }
-                    }
+            for change in events.iter().filter_map(|event| change(server, event)) {
+                if sender.try_send(Heard::Changed(Arc::new(change))).is_err() {
+                    break 'hearing;
                 }
             }
+        }
+        // what is in the queue is heard first; then one look at everything stands for all that has come meanwhile
+        if sender.reserve_many(sender.max_capacity()).await.is_err() {
+            return;
         }
         lagged = true;
         from = server.store.view().revision();
@@ -254,12 +250,15 @@ async fn pump(server: &Arc<ApiServer>, sender: &mpsc::Sender<Heard>, mut from: u
 }
 
 fn change(server: &ApiServer, event: &Event) -> Option<Change> {
-    let key = ObjectKey::parse(&event.record.key).filter(|key| !key.resource.group.starts_with('~'))?;
+    if event.record.key.starts_with(b"~") {
+        return None;
+    }
     let previous = event.previous.as_ref().and_then(|record| object_of(&server.registry, record));
     let current = object_of(&server.registry, &event.record);
     let (old, new) = match event.kind {
         EventKind::Put => (previous, Some(current?)),
         EventKind::Delete => (previous.or(current), None),
     };
-    Some(Change { resource: key.resource, revision: event.revision, old, new })
+    let resource = new.as_ref().or(old.as_ref())?.kind.storage();
+    Some(Change { resource, revision: event.revision, old, new })
 }

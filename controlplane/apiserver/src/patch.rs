@@ -130,23 +130,20 @@ pub fn change<'a>(
         }
         Type::Apply => config(ctx, body)?,
     };
-    Ok(move |old: Option<&Value>| {
-        let value = match way {
-            Type::Json => json::patch(present(old)?, body)?,
-            Type::Merge => {
-                let mut value = present(old)?.clone();
-                json::merge(&mut value, &parsed);
-                value
-            }
-            Type::Strategic => strategic::apply(&schema::of(kind), present(old)?, &parsed)?,
-            Type::Apply => {
-                let writer = Writer { manager: &ctx.field_manager, subresource: sub.map_or("", Subresource::as_str), now: ctx.now };
-                let mut applied = apply::apply(kind, old, &parsed, &writer, ctx.force)?;
-                identify(kind, &mut applied, namespace, name);
-                return Ok(applied);
-            }
-        };
-        decode::patched(ctx, kind, value)
+    Ok(move |old: Option<&Value>| match way {
+        Type::Json => decode::patched_by(ctx, kind, present(old)?, |old| json::patch(old, body)),
+        Type::Merge => decode::patched_by(ctx, kind, present(old)?, |old| {
+            let mut value = old.clone();
+            json::merge(&mut value, &parsed);
+            Ok(value)
+        }),
+        Type::Strategic => decode::patched_by(ctx, kind, present(old)?, |old| strategic::apply(&schema::of(kind), old, &parsed)),
+        Type::Apply => {
+            let writer = Writer { manager: &ctx.field_manager, subresource: sub.map_or("", Subresource::as_str), now: ctx.now };
+            let mut applied = apply::apply(kind, old, &parsed, &writer, ctx.force)?;
+            identify(kind, &mut applied, namespace, name);
+            Ok(applied)
+        }
     })
 }
 

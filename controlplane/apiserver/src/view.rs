@@ -28,14 +28,22 @@ impl StoreSnapshot {
 
 /// The object of a record, parsed at most once per process; `None` (and a line in the log) when the bytes are no object.
 pub fn object_of(registry: &Registry, record: &Record) -> Option<Arc<Object>> {
-    let parsed = record.parsed.get_or_init(|| match parse(registry, record) {
+    Arc::clone(parsed(registry, record)).downcast::<Object>().ok()
+}
+
+/// [`object_of`] for a look at many: counting references takes longer than most looks.
+pub(crate) fn object_in<'a>(registry: &Registry, record: &'a Record) -> Option<&'a Object> {
+    parsed(registry, record).downcast_ref()
+}
+
+fn parsed<'a>(registry: &Registry, record: &'a Record) -> &'a Arc<dyn Any + Send + Sync> {
+    record.parsed.get_or_init(|| match parse(registry, record) {
         Ok(object) => Arc::new(object) as Arc<dyn Any + Send + Sync>,
         Err(error) => {
             tracing::error!(key = %String::from_utf8_lossy(&record.key), error, "Found an unreadable object");
             Arc::new(Unreadable)
         }
-    });
-    Arc::clone(parsed).downcast::<Object>().ok()
+    })
 }
 
 struct Unreadable;
@@ -58,7 +66,7 @@ impl Snapshot for StoreSnapshot {
     }
 
     fn get(&self, resource: &GroupResource, namespace: &str, name: &str) -> Option<Arc<Object>> {
-        let record = self.view.get(&ObjectKey::new(resource.clone(), namespace, name).to_bytes())?;
+        let record = self.view.get(&ObjectKey::bytes_of(resource, namespace, name))?;
         self.object(&record)
     }
 

@@ -30,3 +30,26 @@ async fn a_change_that_comes_before_the_subscription_has_had_a_turn_is_heard() {
     assert_eq!((change.revision, change.new.as_ref().map(|object| object.name.as_str())), (created.resource_version, Some("early")));
     server.stop().await;
 }
+
+#[actix_rt::test]
+async fn a_subscriber_that_lags_looks_at_everything_once() {
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    let server = Standalone::start(dir.path(), 0).await;
+    let local = Local::new(Arc::clone(server.handle.api()), User::system("system:test"));
+    let create = async |name: &str| {
+        local.create(&GroupResource::new("", "configmaps"), "default", json!({"metadata": {"name": name}})).await.expect("created");
+    };
+    let mut changes = local.subscribe(2);
+    for number in 0..20 {
+        create(&number.to_string()).await;
+    }
+    let mut next = async || match tokio::time::timeout(Duration::from_secs(20), changes.recv()).await.expect("heard in time") {
+        Some(Heard::Changed(change)) => change.new.as_ref().map(|object| object.name.clone()).unwrap_or_default(),
+        Some(Heard::Resync) => "everything".to_owned(),
+        None => panic!("the subscription has ended"),
+    };
+    assert_eq!([next().await, next().await, next().await], ["0", "1", "everything"]);
+    create("later").await;
+    assert_eq!(next().await, "later");
+    server.stop().await;
+}

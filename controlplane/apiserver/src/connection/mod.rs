@@ -25,6 +25,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
+use trierarch_raft::Timer;
 
 mod activity;
 pub(crate) mod crowd;
@@ -52,12 +53,16 @@ const HANDSHAKE: Duration = Duration::from_secs(10);
 const LINGER: Duration = Duration::from_secs(2);
 /// How often the server looks for answers that nobody reads, at least.
 const LOOK: Duration = Duration::from_secs(5);
+/// Parsed JSON goes when it was not used for so long, or twice as long.
+const VALUES_UNUSED: Duration = Duration::from_secs(30);
 /// The largest head of a request; 431 beyond. The library reads URIs of 64 KiB, and answers 414 to longer ones.
 const HEAD_BYTES_MAX: usize = 128 * 1024;
 /// A user may be in hundreds of groups, one header each behind a front proxy.
 const HEADERS_MAX: usize = 512;
 /// What TLS holds of bytes that the socket does not take.
 const TLS_BYTES_MAX: usize = 32 * 1024;
+/// The first so many connections may hold all of an answer's window, which then takes one write.
+const ROOMY_CONNECTIONS: usize = 256;
 /// Requests at once in one HTTP/2 connection. A client that is known by its certificate may keep one connection for all its watches, as a
 /// node does.
 const STREAMS_MAX: u32 = 250;
@@ -101,13 +106,16 @@ impl Worker {
     }
 }
 
-/// Ends answers that nobody reads, until the server stops.
+/// Ends answers that nobody reads, and drops parsed JSON that nobody uses, until the server stops.
 pub(crate) async fn look_after_answers(api: Arc<ApiServer>) {
-    let timeout = api.settings.watcher_patience;
-    let mut ticks = tokio::time::interval(LOOK.min(timeout / 4));
-    while api.stopping.run_until_cancelled(ticks.tick()).await.is_some() {
+    let (timeout, timer, mut swept) = (api.settings.watcher_patience, Timer::default(), clock::monotonic());
+    while api.stopping.run_until_cancelled(timer.after(LOOK.min(timeout / 4))).await.is_some() {
         let others_wait = api.store.lets_slow_watchers_wait();
         api.unread.look(if others_wait { timeout.min(watch::TIMEOUT_WHEN_OTHERS_WAIT) } else { timeout });
+        if clock::monotonic().duration_since(swept) >= VALUES_UNUSED {
+            swept = clock::monotonic();
+            trierarch_api::object::forget_unused_values();
+        }
     }
 }
 
@@ -136,7 +144,8 @@ pub(crate) async fn serve_handed(worker: Rc<Worker>, stream: UnixStream) {
 async fn converse(worker: Rc<Worker>, tcp: TcpStream, address: Option<SocketAddr>, place: Arc<Place>) {
     socket::prepare(&tcp);
     let acceptor = TlsAcceptor::from(worker.tls.load_full());
-    let handshake = acceptor.accept_with(tcp, |tls| tls.set_buffer_limit(Some(TLS_BYTES_MAX)));
+    let room = if worker.api.connections.count() <= ROOMY_CONNECTIONS { TLS_BYTES_MAX + unread::WINDOW_BYTES } else { TLS_BYTES_MAX };
+    let handshake = acceptor.accept_with(tcp, |tls| tls.set_buffer_limit(Some(room)));
     let stream = match tokio::time::timeout(HANDSHAKE, handshake).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return tracing::debug!(%error, "Failed a TLS handshake"),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use trierarch_api::custom::DEFINITIONS;
-use trierarch_api::{ApiError, Kind, Object, Subresource};
+use trierarch_api::{ApiError, Kind, Object, Subresource, decode};
 use trierarch_raft::Guard;
 
 use crate::apiserver::ApiServer;
@@ -107,7 +107,7 @@ impl<'a> Attempt<'a> {
         };
         companions.guards.extend(self.basis.guard());
         self.define(&mut new, &old_value, &mut companions)?;
-        convert::finish(kind, &mut new);
+        decode::normalise_change(kind, &mut new, &old_value);
 
         validate::object(kind, seen_as, &new, Some(&old_value), sub)?;
         for warning in if sub.is_none() && new["spec"] != old_value["spec"] { (kind.rules.warnings)(&new) } else { Vec::new() } {
@@ -130,7 +130,13 @@ impl<'a> Attempt<'a> {
             released.guards.extend(companions.guards);
             return commit::remove(server, ctx, old, &new, released).await;
         }
-        commit::put_within_limit(server, ctx, kind, &mut new, Expect::At(old.resource_version), companions, applied).await
+        let outcome = commit::put_within_limit(server, ctx, kind, &mut new, Expect::At(old.resource_version), companions, applied).await?;
+        // what has changed once is likely to change again
+        if let (Outcome::Done(stored), false) = (&outcome, ctx.dry_run) {
+            old.forget_value();
+            stored.remember_value(new);
+        }
+        Ok(outcome)
     }
 
     fn review(&self, operation: &'static str, sub: Option<Subresource>, object: &Value) -> Option<Review<'a>> {

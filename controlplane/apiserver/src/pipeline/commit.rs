@@ -165,7 +165,8 @@ pub async fn remove(
 /// When the change from what is `expect`ed to `after` is acknowledged.
 fn durability(server: &ApiServer, kind: &Kind, key: &Bytes, expect: Expect, after: Option<&Value>) -> Durability {
     let expected = |record: &Arc<trierarch_raft::Record>| expect == Expect::At(record.revision);
-    let before = || server.store.view().get(key).filter(expected).and_then(|record| object_of(&server.registry, &record));
+    let stored = || if expect == Expect::Absent { None } else { server.store.view().get(key) };
+    let before = || stored().filter(expected).and_then(|record| object_of(&server.registry, &record));
     if (kind.rules.volatile)(before().map(|object| object.value()).as_deref(), after) { Durability::Memory } else { Durability::Disk }
 }
 
@@ -212,7 +213,7 @@ async fn transact(
             time_unix_ms: crate::clock::now().as_millisecond(),
         },
     };
-    match server.store.txn_with(txn, durability, ctx.deadline.left()).await.map_err(|error| store_error(&error))? {
+    match server.store.txn_in_company(txn, durability, ctx.deadline.left()).await.map_err(|error| store_error(&error))? {
         Committed::At(revision) => Ok(Transacted::At(revision)),
         Committed::Refused(refusal) => match usize::try_from(refusal.guard).unwrap_or(usize::MAX) {
             0 => Ok(Transacted::Lost),

@@ -62,6 +62,22 @@ pub fn patched(ctx: &Ctx, kind: &Kind, value: Value) -> Result<Value, ApiError> 
     Ok(value)
 }
 
+/// [`patched`] for a patch that can be applied once more: only a refusal shows what it has made.
+pub(crate) fn patched_by(
+    ctx: &Ctx,
+    kind: &Kind,
+    old: &Value,
+    patch: impl Fn(&Value) -> Result<Value, ApiError>,
+) -> Result<Value, ApiError> {
+    match decode::checked_change(kind, patch(old)?, old).and_then(|decoded| decoded.finish(kind, ctx.validation)) {
+        Ok((value, warnings)) => {
+            warnings.into_iter().for_each(|warning| ctx.warn(warning));
+            Ok(value)
+        }
+        Err(_told_below) => patched(ctx, kind, patch(old)?),
+    }
+}
+
 /// The beginning of a value as JSON. What is not shown is not written.
 fn beginning(value: &Value) -> String {
     struct Room(Vec<u8>);

@@ -64,7 +64,11 @@ pub fn object(object: &Object, requested: &Arc<Kind>, chosen: Chosen, include: t
 
 /// `PartialObjectMetadata` of an object.
 pub fn partial(object: &Object) -> Value {
-    json!({ "kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": object.value_in_passing()["metadata"] })
+    partial_of(&object.value_in_passing())
+}
+
+pub(crate) fn partial_of(value: &Value) -> Value {
+    json!({ "kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": value["metadata"] })
 }
 
 /// A write's answer, with what the client was warned of.

@@ -31,9 +31,12 @@ pub(crate) fn object(kind: &Kind, seen_as: &Kind, object: &Value, old: Option<&V
         }
         (Some(old), _) => {
             validate_metadata(kind, object, Some(old), &mut problems);
-            (kind.rules.validate)(object, &mut problems);
+            let is_checked = kind.rules.validates_spec_alone && object["spec"] == old["spec"];
+            if !is_checked {
+                (kind.rules.validate)(object, &mut problems);
+            }
             // these change what an ordinary update may not
-            if !matches!(sub, Some(Subresource::Binding | Subresource::EphemeralContainers | Subresource::Resize)) {
+            if !is_checked && !matches!(sub, Some(Subresource::Binding | Subresource::EphemeralContainers | Subresource::Resize)) {
                 (kind.rules.validate_update)(object, old, &mut problems);
             }
             crate::subresource::allow(kind, sub, object, old, &mut problems);
