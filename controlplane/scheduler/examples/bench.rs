@@ -1,10 +1,12 @@
-//! Pods per second of the pure core: 5,000 nodes, 10,000 pods, binds that succeed at once and are heard of from the cluster.
+//! Pods a second of the scheduler's decisions, in four workloads of Kubernetes' `scheduler_perf`. Writes succeed at once, and are heard of as the
+//! cluster would tell them. Only the time in the core counts; it includes parsing the pods. `integration/benches/api/run` has the writes, too.
 //!
-//! `cargo run --release -p trierarch-scheduler --example bench [NODES] [PODS] [basic|anti-affinity|spread]`
+//! `cargo run --release -p trierarch-scheduler --example bench [NODES] [PODS] [basic|anti-affinity|spread|preemption]`
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use trierarch_api::snapshot::Change;
 use trierarch_api::{GroupResource, Object, Registry};
@@ -13,60 +15,122 @@ use trierarch_scheduler::{Config, Core, Effect};
 const PODS: GroupResource = GroupResource::new("", "pods");
 const NODES: GroupResource = GroupResource::new("", "nodes");
 
-fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let mut arguments = std::env::args().skip(1);
-    let nodes: usize = arguments.next().map_or(Ok(5000), |text| text.parse())?;
-    let pods: usize = arguments.next().map_or(Ok(10_000), |text| text.parse())?;
-    let shape = arguments.next().unwrap_or_else(|| "basic".to_owned());
-    let registry = Registry::with_builtins();
-    let (pod_kind, node_kind) = (registry.by_storage(&PODS).ok_or("no pods")?, registry.by_storage(&NODES).ok_or("no nodes")?);
-    let now = Timestamp::from_second(1_800_000_000)?;
-    let mut core = Core::new(Config::default());
-    for index in 0..nodes {
-        let node = json!({
-            "metadata": {"name": format!("node-{index}"), "uid": format!("n{index}"),
-                "labels": {"kubernetes.io/hostname": format!("node-{index}"), "topology.kubernetes.io/zone": format!("zone-{}", index % 3)}},
-            "status": {"allocatable": {"cpu": "4", "memory": "32Gi", "pods": "110"}},
-        });
-        let node = Arc::new(Object::from_value(Arc::clone(&node_kind), &node, 1)?);
-        core.changed(&Change { resource: NODES, revision: 1, old: None, new: Some(node) }, now);
+type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
+
+/// The core, and what stands for the cluster around it.
+struct World {
+    core: Core,
+    registry: Registry,
+    objects: HashMap<String, Arc<Object>>,
+    now: Timestamp,
+    spent: SignedDuration,
+}
+
+impl World {
+    fn timed<T>(&mut self, work: impl FnOnce(&mut Core, Timestamp) -> T) -> T {
+        let begin = Timestamp::now();
+        let outcome = work(&mut self.core, self.now);
+        self.spent += Timestamp::now().duration_since(begin);
+        outcome
     }
-    let objects: Vec<Arc<Object>> =
-        (0..pods).map(|index| Object::from_value(Arc::clone(&pod_kind), &pod(index, &shape), 2).map(Arc::new)).collect::<Result<_, _>>()?;
-    let begin = Timestamp::now();
-    let mut bound = 0_usize;
-    for object in &objects {
-        core.changed(&Change { resource: PODS, revision: 2, old: None, new: Some(Arc::clone(object)) }, now);
+
+    fn store(&mut self, resource: GroupResource, name: &str, value: Option<&Value>) -> Result<()> {
+        let kind = self.registry.by_storage(&resource).ok_or("no such kind")?;
+        let new = value.map(|value| Object::from_value(kind, value, 1)).transpose()?.map(Arc::new);
+        let change = Change { resource, revision: 1, old: self.objects.remove(name), new: new.clone() };
+        self.objects.extend(new.map(|new| (name.to_owned(), new)));
+        self.timed(|core, now| core.changed(&change, now));
+        Ok(())
     }
-    while let Some(effect) = core.next(now) {
-        if let Effect::Bind { pod, .. } = effect {
-            core.bound(&pod, true, now);
-            bound += 1;
+
+    fn set(&mut self, pod: &str, (member, field): (&str, &str), text: &str) -> Result<()> {
+        let mut value = Arc::unwrap_or_clone(self.objects[pod].value_in_passing());
+        value[member][field] = json!(text);
+        self.store(PODS, pod, Some(&value))
+    }
+
+    /// Creates pods, and returns how many of them have found a node when nothing more happens.
+    fn schedule(&mut self, prefix: &str, count: usize, shape: &str) -> Result<u32> {
+        for name in (0..count).map(|index| format!("{prefix}-{index}")) {
+            self.store(PODS, &name, Some(&pod(&name, shape)))?;
         }
+        let mut bound = 0;
+        // who has made room backs off for a second, which is no work
+        for _ in 0..10 {
+            while let Some(effect) = self.timed(Core::next) {
+                match effect {
+                    Effect::Bind { pod, node } => {
+                        self.timed(|core, now| core.bound(&pod, true, now));
+                        self.set(&pod.id.name, ("spec", "nodeName"), &node)?;
+                        bound += 1;
+                    }
+                    Effect::Refuse { pod, nominate: Some(node), victims, .. } => {
+                        victims.iter().try_for_each(|victim| self.store(PODS, &victim.id.name, None))?;
+                        self.set(&pod.id.name, ("status", "nominatedNodeName"), &node)?;
+                    }
+                    _ => {}
+                }
+            }
+            self.now += SignedDuration::from_secs(1);
+        }
+        Ok(bound)
     }
-    let elapsed = Timestamp::now().duration_since(begin).as_secs_f64();
-    #[expect(clippy::print_stdout, reason = "a benchmark's result is its output")]
+}
+
+fn main() -> Result<()> {
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let number = |at: usize, usual: usize| arguments.get(at).map_or(Ok(usual), |text| text.parse());
+    let nodes = number(0, 5000)?;
+    let workloads = [
+        ("basic", (1000, "basic"), 10_000),
+        ("anti-affinity", (1000, "anti-affinity"), 2000),
+        ("spread", (5000, "basic"), 5000),
+        ("preemption", (20_000, "low"), 5000),
+    ];
+    for (shape, (before, shape_before), pods) in
+        workloads.into_iter().filter(|(shape, ..)| arguments.get(2).is_none_or(|only| only == shape))
     {
-        let rate = u32::try_from(bound).map_or(0.0, f64::from) / elapsed;
-        println!("{shape}: {bound} of {pods} pods on {nodes} nodes in {elapsed:.3} s: {rate:.0} pods/s");
+        let (core, registry) = (Core::new(Config::default()), Registry::with_builtins());
+        let mut world = World { core, registry, objects: HashMap::new(), now: Timestamp::UNIX_EPOCH, spent: SignedDuration::ZERO };
+        for index in 0..nodes {
+            let name = format!("node-{index}");
+            let labels = json!({"kubernetes.io/hostname": name, "topology.kubernetes.io/zone": format!("zone-{}", index % 3)});
+            let status = json!({"allocatable": {"cpu": "4", "memory": "32Gi", "pods": "110"}});
+            world.store(NODES, &name, Some(&json!({"metadata": {"name": name, "uid": name, "labels": labels}, "status": status})))?;
+        }
+        world.schedule("before", before * nodes / 5000, shape_before)?;
+        world.spent = SignedDuration::ZERO;
+        let pods = number(1, pods)?;
+        let (bound, seconds) = (world.schedule("pod", pods, shape)?, world.spent.as_secs_f64());
+        #[expect(clippy::print_stdout, reason = "a benchmark's result is its output")]
+        {
+            println!("{shape}: {bound} of {pods} pods on {nodes} nodes in {seconds:.3} s: {:.0} pods/s", f64::from(bound) / seconds);
+        }
     }
     Ok(())
 }
 
-fn pod(index: usize, shape: &str) -> Value {
-    let mut spec = json!({"containers": [{"name": "c", "image": "registry.example/app:1",
-        "resources": {"requests": {"cpu": "100m", "memory": "500Mi"}}}]});
+fn pod(name: &str, shape: &str) -> Value {
+    let cpu = match shape {
+        "low" => "900m",
+        "preemption" => "3",
+        _ => "100m",
+    };
+    let amounts = json!({"cpu": cpu, "memory": "500Mi"});
+    let mut spec = json!({"containers": [{"name": "c", "image": "registry.example/app:1", "ports": [{"containerPort": 80}],
+        "resources": {"limits": amounts, "requests": amounts}}]});
+    let alike = json!({"matchLabels": {"shape": shape}});
     match shape {
         "anti-affinity" => {
             spec["affinity"] = json!({"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [
-                {"topologyKey": "kubernetes.io/hostname", "labelSelector": {"matchLabels": {"color": "green"}}}]}});
+                {"topologyKey": "kubernetes.io/hostname", "labelSelector": alike}]}});
         }
         "spread" => {
             spec["topologySpreadConstraints"] = json!([{"topologyKey": "topology.kubernetes.io/zone", "maxSkew": 5,
-                "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {"matchLabels": {"color": "green"}}}]);
+                "whenUnsatisfiable": "DoNotSchedule", "labelSelector": alike}]);
         }
+        "preemption" => spec["priority"] = json!(10),
         _ => {}
     }
-    json!({"metadata": {"name": format!("pod-{index}"), "namespace": "bench", "uid": format!("p{index}"), "labels": {"color": "green"}},
-        "spec": spec})
+    json!({"metadata": {"name": name, "namespace": "bench", "uid": name, "labels": {"shape": shape}}, "spec": spec})
 }

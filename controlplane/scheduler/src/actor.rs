@@ -24,6 +24,7 @@ pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 const MAILBOX: usize = 2;
 /// Decisions in a row before changes and outcomes are heard again.
 const BATCH: usize = 64;
+const NOTICES_AT_ONCE: usize = 256;
 
 /// The scheduler of a leading master.
 pub struct Scheduler {
@@ -174,19 +175,25 @@ impl Actor for Scheduler {
         ctx.set_mailbox_capacity(MAILBOX);
         // subscribe first, so that nothing falls between the first look and the first change
         let changes = self.cluster.subscribe();
-        let stream = futures::stream::unfold(changes, |mut changes| async move { changes.recv().await.map(|notice| (notice, changes)) });
+        // many at a time: an actor hears few items of a stream in one turn, and would fall behind its own writes
+        let stream = futures::stream::unfold(changes, |mut changes| async move {
+            let mut notices = Vec::new();
+            (changes.recv_many(&mut notices, NOTICES_AT_ONCE).await > 0).then_some((notices, changes))
+        });
         ctx.add_stream(stream);
         self.core.resync(&*self.cluster.snapshot(), (self.clock)());
         self.drive(ctx);
     }
 }
 
-impl StreamHandler<Notice> for Scheduler {
-    fn handle(&mut self, notice: Notice, ctx: &mut Self::Context) {
+impl StreamHandler<Vec<Notice>> for Scheduler {
+    fn handle(&mut self, notices: Vec<Notice>, ctx: &mut Self::Context) {
         let now = (self.clock)();
-        match notice {
-            Notice::Changed(change) => self.core.changed(&change, now),
-            Notice::Resync => self.core.resync(&*self.cluster.snapshot(), now),
+        for notice in notices {
+            match notice {
+                Notice::Changed(change) => self.core.changed(&change, now),
+                Notice::Resync => self.core.resync(&*self.cluster.snapshot(), now),
+            }
         }
         if self.core.is_ready() {
             self.look_again(ctx);

@@ -25,6 +25,12 @@ pub struct PodId {
     pub uid: String,
 }
 
+impl PodId {
+    pub(crate) fn of(pod: &Object) -> Self {
+        Self { namespace: pod.namespace.clone(), name: pod.name.clone(), uid: pod.uid.0.clone() }
+    }
+}
+
 /// The cluster as the scheduler reaches it. Every write is fenced by the implementation: after leadership is lost it fails.
 #[async_trait]
 pub trait SchedulerCluster: Send + Sync + 'static {

@@ -9,8 +9,9 @@ use trierarch_api::{GroupResource, Object, ObjectKey, Snapshot, volumes};
 
 use crate::cluster::PodId;
 use crate::filters::Refusal;
+use crate::nominations::Nominations;
 use crate::place::{Placement, Search};
-use crate::pod::PodInfo;
+use crate::pod::{LabelSets, PodInfo};
 use crate::preempt::preempt;
 use crate::queue::{Hope, Queue};
 use crate::snapshot::Nodes;
@@ -64,12 +65,12 @@ pub struct Core {
     nodes: Nodes,
     queue: Queue,
     search: Search,
+    label_sets: LabelSets,
     /// Placed here, not yet heard of from the cluster.
     assumed: HashMap<String, Arc<PodInfo>>,
     gates_to_tell: Vec<Arc<PodInfo>>,
     decisions: u64,
-    /// Room reserved on nodes for pods whose victims are leaving, by pod.
-    nominated: BTreeMap<String, (String, Arc<PodInfo>)>,
+    nominated: Nominations,
     volumes: Volumes,
     /// Waiting pods that have claims, by uid: they are tried at once when one of those changes.
     claiming: BTreeMap<String, Arc<PodInfo>>,
@@ -83,16 +84,17 @@ impl Core {
             nodes: Nodes::default(),
             queue: Queue::default(),
             search: Search::default(),
+            label_sets: LabelSets::default(),
             assumed: HashMap::new(),
             gates_to_tell: Vec::new(),
             decisions: 0,
-            nominated: BTreeMap::new(),
+            nominated: Nominations::default(),
             volumes: Volumes::default(),
             claiming: BTreeMap::new(),
         }
     }
 
-    /// Forgets everything but what is assumed, and looks at the whole cluster.
+    /// Forgets everything but what is assumed or nominated, and looks at the whole cluster.
     pub fn resync(&mut self, view: &dyn Snapshot, now: Timestamp) {
         self.nodes = Nodes::default();
         self.queue = Queue::default();
@@ -104,12 +106,15 @@ impl Core {
         for node in view.list(&NODES, None) {
             self.nodes.set_node(&node);
         }
-        let assumed = std::mem::take(&mut self.assumed);
+        let (assumed, nominated) = (std::mem::take(&mut self.assumed), std::mem::take(&mut self.nominated));
         for pod in view.list(&PODS, None) {
             match assumed.get(&pod.uid.0) {
-                Some(info) if info.node.is_some() && PodInfo::of(&pod).node.is_none() => self.assume(Arc::clone(info)),
+                Some(info) if info.node.is_some() && pod.pod().node.is_empty() => self.assume(Arc::clone(info)),
                 _ => self.pod_changed(None, Some(&pod), now),
             }
+        }
+        for (node, pod) in nominated.into_all().filter(|(_, pod)| self.queue.contains(&pod.id.uid)) {
+            self.nominated.insert(node, pod, &mut self.nodes);
         }
     }
 
@@ -149,32 +154,19 @@ impl Core {
     }
 
     fn pod_changed(&mut self, old: Option<&Object>, new: Option<&Object>, now: Timestamp) {
-        let Some(pod) = new else {
-            if let Some(old) = old {
-                self.forget(&PodInfo::of(old).id, now);
-            }
-            return;
-        };
         // a pod of the same name that came later is another one
-        if let Some(old) = old.filter(|old| old.uid != pod.uid) {
-            self.forget(&PodInfo::of(old).id, now);
+        let (same, gone) = if old.map(|old| &old.uid) == new.map(|new| &new.uid) { (old, None) } else { (None, old) };
+        if let Some(gone) = gone {
+            self.forget(&PodId::of(gone), now);
         }
-        let info = PodInfo::of(pod);
-        if info.takes_room() {
-            self.queue.remove(&info.id.uid);
-            self.nominated.remove(&info.id.uid);
-            self.assumed.remove(&info.id.uid);
-            self.claiming.remove(&info.id.uid);
-            let came = !self.nodes.is_placed(&info.id) || old.is_some_and(|old| old.labels != pod.labels);
-            let node = info.node.clone().unwrap_or_default();
-            self.nodes.place(&node, Arc::new(info));
-            if came {
-                self.queue.hope(Hope::PodCame, now);
-            }
-        } else if info.finished || info.deleting {
-            self.forget(&info.id, now);
-        } else if info.scheduler == self.config.scheduler_name && !self.assumed.contains_key(&info.id.uid) {
-            let pod = Arc::new(info);
+        let Some(pod) = new else { return };
+        let outline = pod.pod();
+        if outline.is_finished() || (outline.node.is_empty() && pod.deletion_timestamp.is_some()) {
+            self.forget(&PodId::of(pod), now);
+        } else if !outline.node.is_empty() {
+            self.placed_pod_changed(same, pod, now);
+        } else if outline.scheduler == self.config.scheduler_name && !self.assumed.contains_key(&pod.uid.0) {
+            let pod = Arc::new(PodInfo::of(pod));
             if pod.gated && old.is_none() {
                 self.gates_to_tell.push(Arc::clone(&pod));
             }
@@ -183,13 +175,25 @@ impl Core {
         }
     }
 
+    fn placed_pod_changed(&mut self, old: Option<&Object>, pod: &Object, now: Timestamp) {
+        let id = PodId::of(pod);
+        self.queue.remove(&id.uid);
+        self.nominated.remove(&id.uid, &mut self.nodes);
+        self.claiming.remove(&id.uid);
+        let (was_assumed, was_placed) = (self.assumed.remove(&id.uid).is_some(), self.nodes.is_placed(&id));
+        if !was_placed || was_assumed || old.is_none_or(|old| counts_otherwise(old, pod)) {
+            self.nodes.place(&pod.pod().node, Arc::new(PodInfo::of(pod).into_placed(&mut self.label_sets)));
+        }
+        if !was_placed || old.is_some_and(|old| old.labels != pod.labels) {
+            self.queue.hope(Hope::PodCame, now);
+        }
+    }
+
     fn forget(&mut self, id: &PodId, now: Timestamp) {
         self.claiming.remove(&id.uid);
         self.queue.remove(&id.uid);
         self.assumed.remove(&id.uid);
-        let freed = self.nodes.unplace(id);
-        let released = self.nominated.remove(&id.uid).is_some();
-        if freed || released {
+        if self.nominated.remove(&id.uid, &mut self.nodes) || self.nodes.unplace(id) {
             self.queue.hope(Hope::PodLeft, now);
         }
     }
@@ -200,14 +204,18 @@ impl Core {
             return Some(Effect::Gate { pod });
         }
         let (pod, _) = self.queue.pop(now)?;
-        if pod.claims.is_empty() {
-            return Some(self.place(pod, Vec::new(), now));
-        }
+        let lifted = self.nominated.lift_for(&pod, &mut self.nodes);
+        let effect = if pod.claims.is_empty() { self.place(pod, Vec::new(), now) } else { self.place_with_claims(pod, now) };
+        self.nominated.restore(&lifted, &mut self.nodes);
+        Some(effect)
+    }
+
+    fn place_with_claims(&mut self, pod: Arc<PodInfo>, now: Timestamp) -> Effect {
         self.claiming.insert(pod.id.uid.clone(), Arc::clone(&pod));
-        Some(match self.volumes.demands(&pod, &self.nodes) {
+        match self.volumes.demands(&pod, &self.nodes) {
             Ok(Demands { terms, unbound }) => self.place(Arc::new(PodInfo { volume_terms: terms, ..PodInfo::clone(&pod) }), unbound, now),
             Err(why) => {
-                self.nominated.remove(&pod.id.uid);
+                self.nominated.remove(&pod.id.uid, &mut self.nodes);
                 // as with a port, another pod may have the claim
                 self.queue.refused(&pod.id.uid, vec![Refusal::NoVolume, Refusal::Ports], now);
                 Effect::Refuse {
@@ -217,27 +225,24 @@ impl Core {
                     victims: Vec::new(),
                 }
             }
-        })
+        }
     }
 
     fn place(&mut self, pod: Arc<PodInfo>, mut unbound: Vec<Arc<Object>>, now: Timestamp) -> Effect {
         self.decisions = self.decisions.wrapping_add(1);
         let seed = self.config.seed ^ self.decisions;
-        let reserved = self.reserve_for(&pod);
         let placement = self.search.place(&pod, &mut self.nodes, seed);
         match placement {
             Placement::On(index) if !unbound.is_empty() => {
                 let node = self.nodes.rows()[index].name.clone();
-                self.release(reserved);
                 self.queue.refused(&pod.id.uid, vec![Refusal::NoVolume], now);
-                self.nominated.insert(pod.id.uid.clone(), (node.clone(), pod));
+                self.nominated.insert(node.clone(), pod, &mut self.nodes);
                 unbound.retain(|claim| claim.value()["metadata"]["annotations"][volumes::SELECTED_NODE].is_null());
                 Effect::SelectNode { claims: unbound, node }
             }
             Placement::On(index) => {
                 let node = self.nodes.rows()[index].name.clone();
-                self.release(reserved);
-                self.nominated.remove(&pod.id.uid);
+                self.nominated.remove(&pod.id.uid, &mut self.nodes);
                 self.claiming.remove(&pod.id.uid);
                 let placed = Arc::new(PodInfo { node: Some(node.clone()), ..PodInfo::clone(&pod) });
                 self.assume(placed);
@@ -246,10 +251,9 @@ impl Core {
             Placement::Nowhere(refused) => {
                 let helpful = refused.kinds.iter().any(|kind| kind.preemption_may_help());
                 let result = if helpful || refused.nodes > 0 { preempt(&pod, &mut self.nodes) } else { Err(String::new()) };
-                self.release(reserved);
                 let (message, nominate, victims) = match result {
                     Ok(found) => {
-                        self.nominated.insert(pod.id.uid.clone(), (found.node.clone(), Arc::clone(&pod)));
+                        self.nominated.insert(found.node.clone(), Arc::clone(&pod), &mut self.nodes);
                         (refused.message(""), Some(found.node), found.victims)
                     }
                     Err(why) => (refused.message(&why), None, Vec::new()),
@@ -263,30 +267,6 @@ impl Core {
     /// A claim could not be told its node.
     pub fn selection_failed(&mut self, now: Timestamp) {
         self.queue.hope(Hope::Storage, now);
-    }
-
-    /// Room that is being made for pods at least as important counts as taken. Says what to take back.
-    fn reserve_for(&mut self, pod: &PodInfo) -> Vec<PodId> {
-        let others: Vec<(String, Arc<PodInfo>)> = self
-            .nominated
-            .iter()
-            .filter(|(uid, (_, other))| **uid != pod.id.uid && other.priority >= pod.priority)
-            .map(|(_, reserved)| reserved.clone())
-            .collect();
-        let mut reserved = Vec::new();
-        for (node, other) in others {
-            if self.nodes.index(&node).is_some() && !self.nodes.is_placed(&other.id) {
-                reserved.push(other.id.clone());
-                self.nodes.place(&node, other);
-            }
-        }
-        reserved
-    }
-
-    fn release(&mut self, reserved: Vec<PodId>) {
-        for id in reserved {
-            self.nodes.unplace(&id);
-        }
     }
 
     fn assume(&mut self, pod: Arc<PodInfo>) {
@@ -319,7 +299,7 @@ impl Core {
         self.queue.next_due()
     }
 
-    /// The nodes as the scheduler sees them, assumed pods included.
+    /// The nodes as the scheduler sees them, assumed and nominated pods included.
     pub fn nodes(&self) -> &Nodes {
         &self.nodes
     }
@@ -335,11 +315,16 @@ impl Core {
     }
 }
 
+/// Most changes of a pod on a node are to its status, and need not be read.
+fn counts_otherwise(old: &Object, new: &Object) -> bool {
+    !old.has_spec_of(new)
+        || old.labels != new.labels
+        || old.deletion_timestamp != new.deletion_timestamp
+        || old.owner_references != new.owner_references
+}
+
 /// Heartbeats and conditions change no pod's chances.
 fn node_offers_other(old: &Object, new: &Object) -> bool {
-    let (before, after) = (old.value(), new.value());
-    old.labels != new.labels
-        || before["spec"]["taints"] != after["spec"]["taints"]
-        || before["spec"]["unschedulable"] != after["spec"]["unschedulable"]
-        || before["status"]["allocatable"] != after["status"]["allocatable"]
+    let allocatable = |node: &Object| node.value()["status"]["allocatable"].clone();
+    old.labels != new.labels || !old.has_spec_of(new) || (!old.has_status_of(new) && allocatable(old) != allocatable(new))
 }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use crate::filters::{Prepared, Refusal, refuse, shortages};
+use crate::filters::{Prepared, Refusal, Shortages, refuse};
 use crate::pod::PodInfo;
 use crate::scores::{Scratch, score};
-use crate::snapshot::Nodes;
+use crate::snapshot::{NodeRow, Nodes};
 
 /// In clusters beyond this size not every node that fits is scored.
 const SCORED_MIN: usize = 100;
@@ -51,21 +51,24 @@ impl Search {
         let enough = enough(rows.len());
         self.candidates.clear();
         let start = if rows.is_empty() { 0 } else { self.next % rows.len() };
-        let mut looked_at = 0;
+        let (mut looked_at, mut tally) = (0, Tally::default());
         for index in (start..rows.len()).chain(0..start) {
             looked_at += 1;
-            if fits(index) {
-                self.candidates.push(index);
-                if self.candidates.len() >= enough {
-                    break;
-                }
+            let Some(row) = rows.get(index).filter(|row| row.present) else { continue };
+            match refuse(pod, row, index, &prepared) {
+                None => self.candidates.push(index),
+                Some(refusal) if self.candidates.is_empty() => tally.count(refusal, pod, row),
+                Some(_) => {}
+            }
+            if self.candidates.len() >= enough {
+                break;
             }
         }
         if looked_at < rows.len() {
             self.next = start + looked_at;
         }
         match self.candidates.as_slice() {
-            [] => Placement::Nowhere(explain(pod, nodes, &prepared)),
+            [] => Placement::Nowhere(tally.into_refused(nodes.count())),
             [only] => Placement::On(*only),
             several => {
                 score(pod, nodes, several, &mut self.scratch);
@@ -101,21 +104,30 @@ fn mix(seed: u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// Asks every node why, which costs nothing while pods find places.
-fn explain(pod: &PodInfo, nodes: &Nodes, prepared: &Prepared<'_>) -> Refused {
-    let mut refused = Refused { nodes: nodes.count(), ..Refused::default() };
-    for (index, row) in nodes.rows().iter().enumerate().filter(|(_, row)| row.present) {
-        let Some(refusal) = refuse(pod, row, index, prepared) else { continue };
-        if !refused.kinds.contains(&refusal) {
-            refused.kinds.push(refusal);
+/// Why nodes have refused a pod. It becomes text only if all of them do.
+#[derive(Default)]
+struct Tally<'a> {
+    refusals: Vec<(Refusal, usize)>,
+    shortages: Shortages<'a>,
+}
+
+impl<'a> Tally<'a> {
+    fn count(&mut self, refusal: Refusal, pod: &'a PodInfo, row: &NodeRow) {
+        match self.refusals.iter_mut().find(|(known, _)| *known == refusal) {
+            Some((_, count)) => *count += 1,
+            None => self.refusals.push((refusal, 1)),
         }
-        let texts = if refusal == Refusal::Resources { shortages(pod, row) } else { vec![refusal.text().into_owned()] };
-        for text in texts {
-            *refused.reasons.entry(text).or_default() += 1;
+        if refusal == Refusal::Resources {
+            self.shortages.count(pod, row);
         }
     }
-    refused.kinds.sort_unstable();
-    refused
+
+    fn into_refused(mut self, nodes: usize) -> Refused {
+        self.refusals.sort_unstable();
+        let others = self.refusals.iter().filter(|(refusal, _)| *refusal != Refusal::Resources);
+        let reasons = others.map(|(refusal, count)| (refusal.text().into_owned(), *count)).chain(self.shortages.into_reasons()).collect();
+        Refused { nodes, reasons, kinds: self.refusals.iter().map(|(refusal, _)| *refusal).collect() }
+    }
 }
 
 impl Refused {

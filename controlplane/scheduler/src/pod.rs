@@ -1,6 +1,7 @@
 //! A pod as the scheduler needs it: parsed once, compact, shared.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
+use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -34,7 +35,8 @@ pub struct PodInfo {
     pub created: Option<Timestamp>,
     /// `status.nominatedNodeName`.
     pub nominated: Option<String>,
-    pub labels: BTreeMap<String, String>,
+    /// Shared by pods on nodes that have the same.
+    pub labels: Arc<BTreeMap<String, String>>,
     /// What it asks for.
     pub request: Resources,
     /// CPU millis and memory bytes it counts as in scores.
@@ -64,6 +66,24 @@ pub struct PodInfo {
     pub claims: Vec<String>,
     /// While it is being placed: what they demand. A node must meet one term of each.
     pub volume_terms: Vec<(Refusal, Vec<NodeTerm>)>,
+}
+
+/// The labels that pods have, each set once: a set takes as much memory as all else of a [`PodInfo`].
+#[derive(Default)]
+pub(crate) struct LabelSets(HashSet<Arc<BTreeMap<String, String>>>);
+
+impl LabelSets {
+    fn share(&mut self, labels: Arc<BTreeMap<String, String>>) -> Arc<BTreeMap<String, String>> {
+        if let Some(known) = self.0.get(&labels) {
+            return Arc::clone(known);
+        }
+        if self.0.len() == self.0.capacity() {
+            self.0.retain(|known| Arc::strong_count(known) > 1);
+            self.0.reserve(self.0.len());
+        }
+        self.0.insert(Arc::clone(&labels));
+        labels
+    }
 }
 
 /// A port on the host.
@@ -165,7 +185,7 @@ fn entries(value: &Value) -> impl Iterator<Item = &Value> {
 impl PodInfo {
     /// Reads a pod.
     pub fn of(pod: &Object) -> Self {
-        let value = pod.value();
+        let value = pod.spec_and_status();
         let spec = &value["spec"];
         let (request, scored) = pod_request(spec);
         let affinity = &spec["affinity"];
@@ -179,7 +199,7 @@ impl PodInfo {
         }
         let required = "requiredDuringSchedulingIgnoredDuringExecution";
         Self {
-            id: PodId { namespace: pod.namespace.clone(), name: pod.name.clone(), uid: pod.uid.0.clone() },
+            id: PodId::of(pod),
             node: filled(&spec["nodeName"]),
             scheduler: filled(&spec["schedulerName"]).unwrap_or_else(|| "default-scheduler".to_owned()),
             priority: spec["priority"].as_i64().and_then(|priority| i32::try_from(priority).ok()).unwrap_or(0),
@@ -189,7 +209,7 @@ impl PodInfo {
             finished: matches!(value["status"]["phase"].as_str(), Some("Succeeded" | "Failed")),
             created: pod.creation_timestamp,
             nominated: filled(&value["status"]["nominatedNodeName"]),
-            labels: pod.labels.clone(),
+            labels: Arc::new(pod.labels.clone()),
             request,
             scored,
             ports: host_ports(spec),
@@ -216,6 +236,18 @@ impl PodInfo {
             claims: trierarch_api::volumes::claim_names(&value).collect(),
             volume_terms: Vec::new(),
             owner: pod.controller().map(|owner| owner.uid.0.clone()),
+        }
+    }
+
+    /// Without what only its own placing asks for: there is one for every pod of the cluster.
+    pub(crate) fn into_placed(self, known: &mut LabelSets) -> Self {
+        Self {
+            labels: known.share(self.labels),
+            images: Vec::new(),
+            node_preferred: Vec::new(),
+            tolerations: Vec::new(),
+            spread: Vec::new(),
+            ..self
         }
     }
 

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use crate::filters::{Prepared, refuse};
+use crate::filters::{Prepared, Refusal, fits, refuse};
 use crate::pod::PodInfo;
-use crate::snapshot::Nodes;
+use crate::snapshot::{NodeRow, Nodes};
 
 /// Nodes that are tried in a large cluster.
 const TRIED_MAX: usize = 100;
@@ -35,34 +35,46 @@ pub fn preempt(pod: &PodInfo, nodes: &mut Nodes) -> Result<Preemption, String> {
         return Err("preemption: not eligible due to a terminating pod on the nominated node.".to_owned());
     }
     nodes.prepare(pod);
-    let (mut hopeless, mut without_victims) = (0, 0);
-    let mut best: Option<(Vec<i64>, Preemption)> = None;
-    let mut tried = 0;
-    let helpful: Vec<usize> = {
-        let prepared = Prepared::of(pod, nodes);
-        let may_help = |index: &usize| {
-            let row = &nodes.rows()[*index];
-            row.present && refuse(pod, row, *index, &prepared).is_some_and(super::filters::Refusal::preemption_may_help)
-        };
-        (0..nodes.rows().len()).filter(may_help).collect()
-    };
-    hopeless += total - helpful.len();
-    for index in helpful {
-        if tried >= TRIED_MAX && best.is_some() {
-            break;
+    let (mut hopeless, mut without_victims, mut tried) = (0, 0, 0);
+    let mut best: Option<([i64; 4], usize, Vec<Arc<PodInfo>>)> = None;
+    let rows = nodes.rows().len();
+    // where not all are tried, each pod begins elsewhere: the first nodes would soon have no victims left
+    let start = if rows > TRIED_MAX { pod.id.uid.bytes().fold(0, |sum, byte| (sum * 257 + usize::from(byte)) % rows) } else { 0 };
+    let order = (start..rows).chain(0..start);
+    let prepared = Prepared::of(pod, nodes);
+    let may_help =
+        |row: &NodeRow, index, prepared: &Prepared<'_>| refuse(pod, row, index, prepared).is_some_and(Refusal::preemption_may_help);
+    // where only room counts, no pod need be taken off its node to see what that changes
+    let helpful: Option<Vec<bool>> = (prepared.domains.is_some() || prepared.neighbours.is_some() || !pod.ports.is_empty())
+        .then(|| nodes.rows().iter().enumerate().map(|(index, row)| may_help(row, index, &prepared)).collect());
+    for index in order {
+        let row = &nodes.rows()[index];
+        if !row.present {
+            continue;
         }
-        let Some(victims) = victims(pod, index, nodes) else {
+        let found = match &helpful {
+            Some(helpful) if helpful[index] => victims(pod, index, nodes),
+            None if may_help(row, index, &Prepared::default()) => victims_for_room(pod, row),
+            _ => {
+                hopeless += 1;
+                continue;
+            }
+        };
+        let Some(victims) = found else {
             without_victims += 1;
             continue;
         };
-        tried += 1;
         let cost = cost(&victims);
-        if best.as_ref().is_none_or(|(least, _)| cost < *least) {
-            best = Some((cost, Preemption { node: nodes.rows()[index].name.clone(), victims }));
+        if best.as_ref().is_none_or(|(least, ..)| cost < *least) {
+            best = Some((cost, index, victims));
+        }
+        tried += 1;
+        if tried >= TRIED_MAX {
+            break;
         }
     }
     match best {
-        Some((_, preemption)) => Ok(preemption),
+        Some((_, index, victims)) => Ok(Preemption { node: nodes.rows()[index].name.clone(), victims }),
         None if total == 0 => Err(String::new()),
         None if hopeless == total => refuse_all("Preemption is not helpful for scheduling"),
         None if hopeless == 0 => refuse_all("No preemption victims found for incoming pod"),
@@ -73,24 +85,49 @@ pub fn preempt(pod: &PodInfo, nodes: &mut Nodes) -> Result<Preemption, String> {
     }
 }
 
+/// The pods of a node that are less important. The most important, and among equals the oldest, come first: these are put back first.
+fn lower<'a>(pod: &PodInfo, row: &'a NodeRow) -> Vec<&'a Arc<PodInfo>> {
+    let mut lower: Vec<_> = row.pods.iter().filter(|other| other.priority < pod.priority).collect();
+    lower.sort_by(|left, right| {
+        right.priority.cmp(&left.priority).then(left.created.cmp(&right.created)).then_with(|| left.id.cmp(&right.id))
+    });
+    lower
+}
+
+/// [`victims`] for a pod that lacks nothing but resources.
+fn victims_for_room(pod: &PodInfo, row: &NodeRow) -> Option<Vec<Arc<PodInfo>>> {
+    let mut used = row.requested.clone();
+    row.pods.iter().filter(|other| other.priority < pod.priority).for_each(|other| used.remove(&other.request));
+    if !fits(&pod.request, &row.allocatable, &used) {
+        return None;
+    }
+    let must_go = |other: &&Arc<PodInfo>| {
+        used.add(&other.request);
+        let must_go = !fits(&pod.request, &row.allocatable, &used);
+        if must_go {
+            used.remove(&other.request);
+        }
+        must_go
+    };
+    Some(lower(pod, row).into_iter().filter(must_go).cloned().collect())
+}
+
 /// The fewest, least important pods of a node whose absence lets the pod in. The nodes are the same afterwards.
 fn victims(pod: &PodInfo, index: usize, nodes: &mut Nodes) -> Option<Vec<Arc<PodInfo>>> {
     let name = nodes.rows()[index].name.clone();
-    let mut lower: Vec<Arc<PodInfo>> = nodes.rows()[index].pods.iter().filter(|other| other.priority < pod.priority).cloned().collect();
+    let lower: Vec<Arc<PodInfo>> = lower(pod, &nodes.rows()[index]).into_iter().cloned().collect();
     if lower.is_empty() {
         return None;
     }
-    // most important, and among equals oldest, first: these are put back first
-    lower.sort_by(|left, right| right.priority.cmp(&left.priority).then(left.created.cmp(&right.created)).then(left.id.cmp(&right.id)));
     for victim in &lower {
         nodes.unplace(&victim.id);
     }
-    let fits = |nodes: &Nodes| refuse(pod, &nodes.rows()[index], index, &Prepared::of(pod, nodes)).is_none();
+    let is_enough = |nodes: &Nodes| refuse(pod, &nodes.rows()[index], index, &Prepared::of(pod, nodes)).is_none();
     let mut victims = Vec::new();
-    let possible = fits(nodes);
+    let possible = is_enough(nodes);
     for candidate in lower {
         nodes.place(&name, Arc::clone(&candidate));
-        if possible && !fits(nodes) {
+        if possible && !is_enough(nodes) {
             nodes.unplace(&candidate.id);
             victims.push(candidate);
         }
@@ -102,10 +139,10 @@ fn victims(pod: &PodInfo, index: usize, nodes: &mut Nodes) -> Option<Vec<Arc<Pod
 }
 
 /// Lowest highest priority, then lowest sum of priorities, then fewest victims, then the youngest of the most important.
-fn cost(victims: &[Arc<PodInfo>]) -> Vec<i64> {
+fn cost(victims: &[Arc<PodInfo>]) -> [i64; 4] {
     let highest = victims.iter().map(|victim| i64::from(victim.priority)).max().unwrap_or(0);
     let sum = victims.iter().map(|victim| i64::from(victim.priority) + i64::from(i32::MAX) + 1).sum();
     let important = victims.iter().filter(|victim| i64::from(victim.priority) == highest);
     let earliest = important.filter_map(|victim| victim.created).min().map_or(0, |time| -time.as_second());
-    vec![highest, sum, i64::try_from(victims.len()).unwrap_or(i64::MAX), earliest]
+    [highest, sum, i64::try_from(victims.len()).unwrap_or(i64::MAX), earliest]
 }

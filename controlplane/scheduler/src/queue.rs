@@ -1,7 +1,7 @@
 //! Pods that wait for a node: those to try now, those that back off, and those that wait for something to change.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -29,6 +29,8 @@ pub enum Hope {
 }
 
 impl Hope {
+    const ALL: [Self; 4] = [Self::Node, Self::PodLeft, Self::PodCame, Self::Storage];
+
     fn may_help(self, kinds: &[Refusal]) -> bool {
         // without a reason (an error, or no node at all) anything may help
         kinds.is_empty()
@@ -53,9 +55,10 @@ enum Place {
         since: Timestamp,
     },
     Gated,
-    /// Taken by the scheduler; hopes that arise meanwhile are kept.
+    /// Taken by the scheduler when there had been so many of each hope; what arises meanwhile counts, and so does a change of its own.
     Trying {
-        hopes: Vec<Hope>,
+        hopes: [u64; 4],
+        has_changed: bool,
     },
 }
 
@@ -72,6 +75,10 @@ pub struct Queue {
     entries: HashMap<String, Entry>,
     active: BTreeSet<Order>,
     backoff: BTreeSet<(Timestamp, String)>,
+    /// By why they were refused, of which there are few combinations; in each, by since when.
+    waiting: BTreeMap<Vec<Refusal>, BTreeSet<(Timestamp, String)>>,
+    /// How often each hope has arisen.
+    hopes: [u64; 4],
     arrivals: u64,
 }
 
@@ -92,7 +99,7 @@ impl Queue {
             // its priority is part of the order
             Place::Active(_) | Place::Gated => self.activate(&uid),
             Place::Waiting { .. } if worth_a_try => self.retry(&uid, now),
-            Place::Trying { hopes } if worth_a_try => hopes.push(Hope::Node),
+            Place::Trying { has_changed, .. } => *has_changed |= worth_a_try,
             _ => {}
         }
     }
@@ -108,7 +115,7 @@ impl Queue {
         self.wake_due(now);
         let (_, _, uid) = self.active.pop_first()?;
         let entry = self.entries.get_mut(&uid)?;
-        entry.place = Place::Trying { hopes: Vec::new() };
+        entry.place = Place::Trying { hopes: self.hopes, has_changed: false };
         entry.attempts += 1;
         entry.tried_at = now;
         Some((Arc::clone(&entry.pod), entry.attempts - 1))
@@ -117,12 +124,12 @@ impl Queue {
     /// No node could take the pod: it waits for a change.
     pub fn refused(&mut self, uid: &str, kinds: Vec<Refusal>, now: Timestamp) {
         let Some(entry) = self.entries.get_mut(uid) else { return };
-        let Place::Trying { hopes } = &entry.place else { return };
-        let hope = hopes.iter().any(|hope| hope.may_help(&kinds));
-        entry.place = Place::Waiting { kinds, since: now };
-        if hope {
-            self.retry(uid, now);
+        let Place::Trying { hopes, has_changed } = entry.place else { return };
+        if has_changed || Hope::ALL.iter().any(|hope| hopes[*hope as usize] != self.hopes[*hope as usize] && hope.may_help(&kinds)) {
+            return self.retry(uid, now);
         }
+        self.waiting.entry(kinds.clone()).or_default().insert((now, uid.to_owned()));
+        entry.place = Place::Waiting { kinds, since: now };
     }
 
     /// Something went wrong on the way: try again after a while.
@@ -134,25 +141,16 @@ impl Queue {
 
     /// Something happened: every pod that it may help is tried again.
     pub fn hope(&mut self, hope: Hope, now: Timestamp) {
-        let mut helped = Vec::new();
-        for (uid, entry) in &mut self.entries {
-            match &mut entry.place {
-                Place::Waiting { kinds, .. } if hope.may_help(kinds) => helped.push(uid.clone()),
-                Place::Trying { hopes } if !hopes.contains(&hope) => hopes.push(hope),
-                _ => {}
-            }
-        }
-        for uid in helped {
+        self.hopes[hope as usize] += 1;
+        let helped: Vec<_> = self.waiting.extract_if(.., |kinds, _| hope.may_help(kinds)).flat_map(|(_, pods)| pods).collect();
+        for (_, uid) in helped {
             self.retry(&uid, now);
         }
     }
 
     /// When a pod is due that nothing else wakes.
     pub fn next_due(&self) -> Option<Timestamp> {
-        let forgotten = self.entries.values().filter_map(|entry| match &entry.place {
-            Place::Waiting { since, .. } => since.saturating_add(FORGOTTEN).ok(),
-            _ => None,
-        });
+        let forgotten = self.waiting.values().filter_map(|pods| pods.first()?.0.saturating_add(FORGOTTEN).ok());
         self.backoff.first().map(|(at, _)| *at).into_iter().chain(forgotten).min()
     }
 
@@ -164,6 +162,10 @@ impl Queue {
     /// How many pods wait, gated ones included.
     pub fn len(&self) -> usize {
         self.entries.len()
+    }
+
+    pub(crate) fn contains(&self, uid: &str) -> bool {
+        self.entries.contains_key(uid)
     }
 
     /// Whether none waits.
@@ -179,10 +181,10 @@ impl Queue {
         {
             self.activate(&uid);
         }
-        let is_forgotten = |entry: &Entry| matches!(&entry.place, Place::Waiting { since, .. } if since.saturating_add(FORGOTTEN).is_ok_and(|at| at <= now));
+        let is_forgotten = |(since, _): &&(Timestamp, String)| since.saturating_add(FORGOTTEN).is_ok_and(|at| at <= now);
         if self.active.is_empty() {
-            let forgotten: Vec<String> = self.entries.iter().filter(|(_, entry)| is_forgotten(entry)).map(|(uid, _)| uid.clone()).collect();
-            for uid in forgotten {
+            let forgotten: Vec<_> = self.waiting.values().flat_map(|pods| pods.iter().take_while(is_forgotten)).cloned().collect();
+            for (_, uid) in forgotten {
                 self.activate(&uid);
             }
         }
@@ -197,7 +199,12 @@ impl Queue {
             Place::Backoff(at) => {
                 self.backoff.remove(&(*at, uid.to_owned()));
             }
-            _ => {}
+            Place::Waiting { kinds, since } => {
+                if let Some(pods) = self.waiting.get_mut(kinds) {
+                    pods.remove(&(*since, uid.to_owned()));
+                }
+            }
+            Place::Gated | Place::Trying { .. } => {}
         }
     }
 
@@ -215,6 +222,7 @@ impl Queue {
 
     /// Active at once if its back-off is over already.
     fn retry(&mut self, uid: &str, now: Timestamp) {
+        self.leave(uid);
         let Some(entry) = self.entries.get_mut(uid) else { return };
         let delay = BACKOFF_FIRST.saturating_mul(1 << entry.attempts.saturating_sub(1).min(10)).min(BACKOFF_MAX);
         let at = entry.tried_at.saturating_add(delay).unwrap_or(now);

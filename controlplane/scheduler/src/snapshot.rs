@@ -44,7 +44,7 @@ pub struct NodeRow {
 
 impl NodeRow {
     fn read(&mut self, node: &Object) {
-        let value = node.value();
+        let value = node.spec_and_status();
         let (spec, status) = (&value["spec"], &value["status"]);
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         self.present = true;
@@ -100,6 +100,8 @@ pub struct Nodes {
     rows: Vec<NodeRow>,
     by_name: HashMap<String, usize>,
     placed: HashMap<String, usize>,
+    /// Rows with a Node object.
+    present: usize,
     /// Pods on nodes with required anti-affinity: while there are none, nobody needs to look for them.
     anti_affine: usize,
     /// Pods on nodes with preferred affinity or anti-affinity, or required affinity.
@@ -115,7 +117,7 @@ impl Nodes {
 
     /// How many nodes there are.
     pub fn count(&self) -> usize {
-        self.rows.iter().filter(|row| row.present).count()
+        self.present
     }
 
     /// The index of a node.
@@ -155,6 +157,7 @@ impl Nodes {
         if !self.rows[index].present || self.rows[index].labels != node.labels {
             self.index.forget();
         }
+        self.present += usize::from(!self.rows[index].present);
         self.rows[index].read(node);
     }
 
@@ -162,7 +165,7 @@ impl Nodes {
     pub fn remove_node(&mut self, name: &str) {
         let Some(index) = self.index(name) else { return };
         self.index.forget();
-        self.rows[index].present = false;
+        self.present -= usize::from(std::mem::take(&mut self.rows[index].present));
         self.rows[index].labels.clear();
         if self.rows[index].pods.is_empty() {
             self.drop_row(index);

@@ -1,40 +1,63 @@
 //! Whether what a pod asks for is free (NodeResourcesFit).
 
+use std::collections::BTreeMap;
+
 use crate::pod::PodInfo;
+use crate::resources::Resources;
 use crate::snapshot::NodeRow;
 
-/// Whether the node has room.
-pub(super) fn fits(pod: &PodInfo, row: &NodeRow) -> bool {
-    let (wanted, all, used) = (&pod.request, &row.allocatable, &row.requested);
-    let free = |wanted: i64, all: i64, used: i64| wanted == 0 || wanted <= all - used;
-    used.pods < all.pods
-        && free(wanted.cpu_millis, all.cpu_millis, used.cpu_millis)
-        && free(wanted.memory_bytes, all.memory_bytes, used.memory_bytes)
-        && free(wanted.storage_bytes, all.storage_bytes, used.storage_bytes)
-        && wanted.others.iter().all(|(name, wanted)| {
-            let amount = |of: &std::collections::BTreeMap<String, i64>| of.get(name).copied().unwrap_or(0);
-            free(*wanted, amount(&all.others), amount(&used.others))
-        })
+/// Whether a node that has `all` has room beside what is `used`.
+pub(crate) fn fits(wanted: &Resources, all: &Resources, used: &Resources) -> bool {
+    short_of_usual(wanted, all, used) == [false; 4] && short_of_others(wanted, all, used).next().is_none()
+}
+
+/// Pods, CPU, memory and storage.
+fn short_of_usual(wanted: &Resources, all: &Resources, used: &Resources) -> [bool; 4] {
+    [
+        used.pods >= all.pods,
+        is_short(wanted.cpu_millis, all.cpu_millis, used.cpu_millis),
+        is_short(wanted.memory_bytes, all.memory_bytes, used.memory_bytes),
+        is_short(wanted.storage_bytes, all.storage_bytes, used.storage_bytes),
+    ]
+}
+
+fn short_of_others<'a>(wanted: &'a Resources, all: &Resources, used: &Resources) -> impl Iterator<Item = &'a String> {
+    let amount = |of: &Resources, name: &String| of.others.get(name).copied().unwrap_or(0);
+    wanted.others.iter().filter(move |(name, wanted)| is_short(**wanted, amount(all, name), amount(used, name))).map(|(name, _)| name)
+}
+
+fn is_short(wanted: i64, all: i64, used: i64) -> bool {
+    wanted != 0 && wanted > all - used
+}
+
+/// On how many nodes each resource is short for one pod.
+#[derive(Default)]
+pub(crate) struct Shortages<'a> {
+    usual: [usize; 4],
+    others: BTreeMap<&'a String, usize>,
+}
+
+impl<'a> Shortages<'a> {
+    pub(crate) fn count(&mut self, pod: &'a PodInfo, row: &NodeRow) {
+        for (count, is_short) in self.usual.iter_mut().zip(short_of_usual(&pod.request, &row.allocatable, &row.requested)) {
+            *count += usize::from(is_short);
+        }
+        for name in short_of_others(&pod.request, &row.allocatable, &row.requested) {
+            *self.others.entry(name).or_default() += 1;
+        }
+    }
+
+    /// In upstream's wording.
+    pub(crate) fn into_reasons(self) -> impl Iterator<Item = (String, usize)> {
+        let usual = ["Too many pods", "Insufficient cpu", "Insufficient memory", "Insufficient ephemeral-storage"].map(str::to_owned);
+        let others = self.others.into_iter().map(|(name, count)| (format!("Insufficient {name}"), count));
+        usual.into_iter().zip(self.usual).filter(|(_, count)| *count > 0).chain(others)
+    }
 }
 
 /// What is short on the node, in upstream's wording.
 pub fn shortages(pod: &PodInfo, row: &NodeRow) -> Vec<String> {
-    let (wanted, all, used) = (&pod.request, &row.allocatable, &row.requested);
-    let mut short = Vec::new();
-    if used.pods + 1 > all.pods {
-        short.push("Too many pods".to_owned());
-    }
-    let mut check = |name: &str, wanted: i64, all: i64, used: i64| {
-        if wanted > 0 && wanted > all - used {
-            short.push(format!("Insufficient {name}"));
-        }
-    };
-    check("cpu", wanted.cpu_millis, all.cpu_millis, used.cpu_millis);
-    check("memory", wanted.memory_bytes, all.memory_bytes, used.memory_bytes);
-    check("ephemeral-storage", wanted.storage_bytes, all.storage_bytes, used.storage_bytes);
-    for (name, amount) in &wanted.others {
-        let of = |list: &std::collections::BTreeMap<String, i64>| list.get(name).copied().unwrap_or(0);
-        check(name, *amount, of(&all.others), of(&used.others));
-    }
-    short
+    let mut shortages = Shortages::default();
+    shortages.count(pod, row);
+    shortages.into_reasons().map(|(reason, _)| reason).collect()
 }

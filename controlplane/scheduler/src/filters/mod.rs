@@ -13,6 +13,7 @@ use crate::pod::PodInfo;
 use crate::snapshot::{NodeRow, Nodes};
 
 pub use fit::shortages;
+pub(crate) use fit::{Shortages, fits};
 pub use inter_pod::Neighbours;
 pub use node_affinity::{matches_required, matches_term};
 pub use spread::Domains;
@@ -102,7 +103,7 @@ pub fn refuse(pod: &PodInfo, row: &NodeRow, index: usize, prepared: &Prepared<'_
     if node_ports::conflict(pod, row) {
         return Some(Refusal::Ports);
     }
-    if !fit::fits(pod, row) {
+    if !fits(&pod.request, &row.allocatable, &row.requested) {
         return Some(Refusal::Resources);
     }
     if let Some(refusal) = prepared.domains.as_ref().and_then(|domains| domains.refuse(row, index)) {

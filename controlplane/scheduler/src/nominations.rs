@@ -1,0 +1,51 @@
+//! Room that is kept on nodes for pods whose victims are leaving, or whose volumes are being made.
+//!
+//! Such a pod is counted on its node all the time. Only for a decision about itself, or about a more important pod, it is taken off.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use crate::pod::PodInfo;
+use crate::snapshot::Nodes;
+
+#[derive(Default)]
+pub(crate) struct Nominations {
+    by_uid: HashMap<String, (String, Arc<PodInfo>)>,
+    by_priority: BTreeSet<(i32, String)>,
+}
+
+impl Nominations {
+    pub(crate) fn insert(&mut self, node: String, pod: Arc<PodInfo>, nodes: &mut Nodes) {
+        self.remove(&pod.id.uid, nodes);
+        nodes.place(&node, Arc::clone(&pod));
+        self.by_priority.insert((pod.priority, pod.id.uid.clone()));
+        self.by_uid.insert(pod.id.uid.clone(), (node, pod));
+    }
+
+    /// Whether it had room.
+    pub(crate) fn remove(&mut self, uid: &str, nodes: &mut Nodes) -> bool {
+        let Some((uid, (_, pod))) = self.by_uid.remove_entry(uid) else { return false };
+        self.by_priority.remove(&(pod.priority, uid));
+        nodes.unplace(&pod.id);
+        true
+    }
+
+    /// Frees the room that this pod may take. Returns whose it was, for [`Nominations::restore`].
+    pub(crate) fn lift_for(&self, pod: &PodInfo, nodes: &mut Nodes) -> Vec<String> {
+        let lower = self.by_priority.range(..(pod.priority, String::new())).map(|(_, uid)| uid);
+        let lifted = lower.chain([&pod.id.uid]).filter_map(|uid| self.by_uid.get(uid)).filter(|(_, other)| nodes.unplace(&other.id));
+        lifted.map(|(_, other)| other.id.uid.clone()).collect()
+    }
+
+    /// Counts those of them again that are still nominated.
+    pub(crate) fn restore(&self, lifted: &[String], nodes: &mut Nodes) {
+        for (node, pod) in lifted.iter().filter_map(|uid| self.by_uid.get(uid)) {
+            nodes.place(node, Arc::clone(pod));
+        }
+    }
+
+    pub(crate) fn into_all(self) -> impl Iterator<Item = (String, Arc<PodInfo>)> {
+        let Self { mut by_uid, by_priority } = self;
+        by_priority.into_iter().filter_map(move |(_, uid)| by_uid.remove(&uid))
+    }
+}
