@@ -4,6 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::{Stream, StreamExt as _};
 use serde_json::{Value, json};
 use trierarch_api::{ApiError, GroupResource, ObjectKey, Reason};
 use trierarch_controllers::Cluster;
@@ -11,8 +12,8 @@ use trierarch_raft::{MemberRole, Store};
 
 /// How often the heartbeats are looked at.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a new leader listens before it calls anybody dead.
-const HEARING: Duration = Duration::from_secs(2);
+/// A new leader has heard from nobody yet: it leaves out so many looks before it calls anybody dead.
+const HEARING_LOOKS: usize = 1;
 
 const SLICES: GroupResource = GroupResource::new("discovery.k8s.io", "endpointslices");
 const ENDPOINTS: GroupResource = GroupResource::new("", "endpoints");
@@ -62,12 +63,14 @@ fn change(stored: Option<&Value>, wanted: &Value) -> Option<Value> {
 
 /// Keeps both objects up to date while this master leads. Who lives is what heartbeats say: no master is asked.
 pub async fn keep(cluster: Arc<dyn Cluster>, store: Store) {
-    // a new leader has heard from nobody yet
-    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + HEARING, LOOK_INTERVAL);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-    let mut written = None;
-    loop {
-        ticks.tick().await;
+    let looks = futures::stream::repeat(LOOK_INTERVAL).then(tokio::time::sleep);
+    keep_at(looks, cluster, store).await;
+}
+
+/// [`keep`] for a caller that wakes up every second anyway.
+pub(crate) async fn keep_at(looks: impl Stream<Item = ()>, cluster: Arc<dyn Cluster>, store: Store) {
+    let (mut looks, mut written) = (std::pin::pin!(looks.skip(HEARING_LOOKS)), None);
+    while looks.next().await.is_some() {
         let answering = store.answering();
         let seen = Some((answering.clone(), store.view().revision()));
         if written == seen {

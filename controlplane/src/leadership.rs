@@ -13,7 +13,7 @@ use trierarch_controllers::autoscaler::Autoscalers;
 use trierarch_controllers::node_lifecycle::Heard;
 use trierarch_controllers::resources::CONFIG_MAPS;
 use trierarch_controllers::{Cluster, Controller, Manager};
-use trierarch_raft::{Leadership, Store, Term};
+use trierarch_raft::{Leadership, Store, Term, Timer};
 use trierarch_scheduler::{Scheduler, SchedulerCluster};
 
 use crate::bootstrap::{self, Facts};
@@ -157,10 +157,9 @@ async fn start(parts: &Parts, term: Term) -> anyhow::Result<Running> {
 async fn periodic(parts: Parts, local: Local, heard: Heard, clock: Steady) {
     let (round, rounds) = watch::channel(0);
     let count = async {
-        let mut ticks = tokio::time::interval(trierarch_api::ping::INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        let timer = Timer::default();
         while !clock.is_off() {
-            ticks.tick().await;
+            timer.after(trierarch_api::ping::INTERVAL).await;
             round.send_modify(|round| *round += 1);
         }
     };
@@ -169,13 +168,14 @@ async fn periodic(parts: Parts, local: Local, heard: Heard, clock: Steady) {
     let extensions = async {
         for turn in (0..EXTENSION_TURNS).cycle() {
             availability::check(&server, &local, turn == 0).await;
-            let _the_sender_outlives_this = pings::after(&mut checked, 1).await;
+            let _the_sender_outlives_this = checked.changed().await;
         }
     };
+    let looks = futures::stream::unfold(rounds.clone(), |mut rounds| async { rounds.changed().await.ok().map(|()| ((), rounds)) });
     tokio::select! {
         () = count => {}
         () = extensions => {}
-        () = endpoints::keep(Arc::clone(&cluster), parts.store) => {}
+        () = endpoints::keep_at(looks, Arc::clone(&cluster), parts.store) => {}
         () = pings::keep(parts.server, cluster, heard, rounds) => {}
     }
 }

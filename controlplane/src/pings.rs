@@ -1,14 +1,17 @@
 //! The leader's half of [`trierarch_api::ping`]: one connection to each node. A node without one renews its Lease every second instead.
+//!
+//! An answer wakes nobody: the sockets are on no runtime, and it is read when the next ping is due. Only late ones are looked for in between.
 
-use std::collections::HashMap;
-use std::convert::Infallible;
+use std::collections::{HashMap, HashSet};
+use std::io::{self, ErrorKind, Read, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::AsyncWriteExt as _;
 use tokio::sync::watch;
-use tokio_util::task::AbortOnDropHandle;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
 use trierarch_api::ping;
 use trierarch_apiserver::ApiServer;
 use trierarch_apiserver::proxy::agent::{self, Endpoint};
@@ -17,67 +20,140 @@ use trierarch_controllers::Cluster;
 use trierarch_controllers::node_lifecycle::Heard;
 use trierarch_controllers::resources::NODES;
 
-/// A connection without an answer for so many rounds is given up.
-const SILENT_ROUNDS_MAX: u32 = 5;
+/// A connection without an answer for so long is given up.
+const SILENCE_MAX: Duration = Duration::from_secs(5);
 const UPGRADE_TIMEOUT: Duration = Duration::from_secs(5);
+/// So often an answer is looked for that has missed its round.
+const LATE_PAUSE: Duration = Duration::from_millis(100);
 /// Renewals come together, since each write keeps raft's heartbeats fast for a second. In a large cluster they come in groups of this size.
 const RENEWALS_AT_ONCE: usize = 100;
 
+type Stream = rustls::StreamOwned<rustls::ClientConnection, std::net::TcpStream>;
+
 /// Pings every node until it is dropped. `rounds` counts up, once in each [`ping::INTERVAL`].
 pub(crate) async fn keep(server: Arc<ApiServer>, cluster: Arc<dyn Cluster>, heard: Heard, mut rounds: watch::Receiver<u32>) {
-    let mut connections: HashMap<String, AbortOnDropHandle<()>> = HashMap::new();
+    let (mut lines, mut connecting) = (HashMap::<String, Line<Stream>>::new(), JoinSet::new());
+    let (mut round, mut next_look) = (*rounds.borrow_and_update(), 0);
     loop {
-        let mut before = std::mem::take(&mut connections);
-        for (group, nodes) in (0..).zip(cluster.snapshot().list(&NODES, None).chunks(RENEWALS_AT_ONCE)) {
-            for node in nodes {
-                let connect = || {
-                    let pinging = ping_node(Arc::clone(&server), agent::endpoint_of(node)?, heard.clone(), rounds.clone(), group);
-                    let node = node.name.clone();
-                    Some(AbortOnDropHandle::new(tokio::spawn(async move {
-                        let Err(error) = pinging.await;
-                        tracing::debug!(node, error = format!("{error:#}"), "Stopped pinging a node");
-                    })))
-                };
-                let connection = before.remove(&node.name).filter(|task| !task.is_finished()).or_else(connect);
-                connections.extend(connection.map(|task| (node.name.clone(), task)));
+        if round >= next_look && connecting.is_empty() {
+            next_look = round + ping::PER_RENEWAL;
+            let nodes = cluster.snapshot().list(&NODES, None);
+            let names: HashSet<&String> = nodes.iter().map(|node| &node.name).collect();
+            lines.retain(|name, _| names.contains(name));
+            for (group, nodes) in (0..).zip(nodes.chunks(RENEWALS_AT_ONCE)) {
+                for node in nodes.iter().filter(|node| !lines.contains_key(&node.name)).filter_map(|node| agent::endpoint_of(node)) {
+                    let server = Arc::clone(&server);
+                    connecting.spawn(async move { (connect(&server, &node).await, node.node, group) });
+                }
             }
         }
-        drop(before);
-        if after(&mut rounds, ping::PER_RENEWAL).await.is_err() {
-            return;
-        }
+        let is_round = tokio::select! {
+            changed = rounds.changed() => match changed {
+                Ok(()) => true,
+                Err(_ended) => return,
+            },
+            () = tokio::time::sleep(LATE_PAUSE), if lines.values().any(|line| line.is_late) => false,
+            Some(Ok((stream, node, group))) = connecting.join_next() => {
+                match stream.and_then(|stream| Ok(Line::begin(stream, &node, group, heard.clone(), Instant::now())?)) {
+                    Ok(line) => lines.extend([(node, line)]),
+                    Err(error) => tracing::debug!(node, error = format!("{error:#}"), "Could not ping a node"),
+                }
+                continue;
+            }
+        };
+        round = *rounds.borrow();
+        lines.retain(|node, line| {
+            let outcome = if is_round || line.is_late { line.go_on(round, Instant::now()) } else { Ok(()) };
+            outcome.inspect_err(|error| tracing::debug!(node, %error, "Stopped pinging a node")).is_ok()
+        });
     }
 }
 
-pub(crate) async fn after(rounds: &mut watch::Receiver<u32>, count: u32) -> Result<u32, watch::error::RecvError> {
-    let due = *rounds.borrow() + count;
-    rounds.wait_for(|round| *round >= due).await.map(|round| *round)
-}
-
-async fn ping_node(
-    server: Arc<ApiServer>,
-    node: Endpoint,
-    heard: Heard,
-    mut rounds: watch::Receiver<u32>,
-    group: u32,
-) -> anyhow::Result<Infallible> {
-    let mut stream = agent::connect(&server, &node).await?;
+async fn connect(server: &ApiServer, node: &Endpoint) -> anyhow::Result<Stream> {
+    let mut stream = agent::connect(server, node).await?;
     stream
         .write_all(format!("GET /ping HTTP/1.1\r\nHost: node\r\nConnection: upgrade\r\nUpgrade: {}\r\n\r\n", ping::PROTOCOL).as_bytes())
         .await?;
     stream.flush().await?;
     let (_, head) = tokio::time::timeout(UPGRADE_TIMEOUT, read_head(&mut stream)).await??.context("no answer")?;
     ensure!(head.starts_with(b"HTTP/1.1 101"), "its agent takes no pings");
-    let mut byte = ping::RENEW;
-    loop {
-        stream.write_u8(byte).await?;
-        stream.flush().await?;
-        tokio::select! {
-            answer = stream.read_u8() => ensure!(answer? == byte, "a wrong answer"),
-            _ = after(&mut rounds, SILENT_ROUNDS_MAX) => anyhow::bail!("no answer"),
+    let (tcp, tls) = stream.into_inner();
+    Ok(Stream::new(tls, tcp.into_std()?))
+}
+
+/// A connection that does not block, with one byte on its way.
+struct Line<S> {
+    stream: S,
+    node: String,
+    /// By so many rounds its renewals come before those of the first nodes.
+    group: u32,
+    heard: Heard,
+    sent: (u8, Instant),
+    is_late: bool,
+}
+
+impl<S: Read + Write> Line<S> {
+    fn begin(stream: S, node: &str, group: u32, heard: Heard, now: Instant) -> io::Result<Self> {
+        let mut line = Self { stream, node: node.to_owned(), group, heard, sent: (ping::RENEW, now), is_late: false };
+        line.send(ping::RENEW, now).map(|()| line)
+    }
+
+    fn send(&mut self, byte: u8, now: Instant) -> io::Result<()> {
+        self.sent = (byte, now);
+        self.stream.write_all(&[byte]).and_then(|()| self.stream.flush())
+    }
+
+    /// Sends the byte of this round, if the last one is back.
+    fn go_on(&mut self, round: u32, now: Instant) -> io::Result<()> {
+        let (mut answer, waited) = ([0], now - self.sent.1);
+        match self.stream.read_exact(&mut answer) {
+            Ok(()) if answer == [self.sent.0] => {}
+            Ok(()) => return Err(io::Error::other("a wrong answer")),
+            Err(error) if error.kind() == ErrorKind::WouldBlock && waited < SILENCE_MAX => {
+                self.is_late = true;
+                self.heard.missed(&self.node);
+                return Ok(());
+            }
+            Err(error) => return Err(error),
         }
-        heard.of(&node.node);
-        let round = after(&mut rounds, 1).await?;
-        byte = if (round + group).is_multiple_of(ping::PER_RENEWAL) { ping::RENEW } else { ping::PING };
+        // it came at once, or since the last look
+        self.heard.vouch(&self.node, if std::mem::take(&mut self.is_late) { Duration::ZERO } else { waited.min(ping::INTERVAL) });
+        self.send(if (round + self.group).is_multiple_of(ping::PER_RENEWAL) { ping::RENEW } else { ping::PING }, now)
+    }
+}
+
+impl<S> Drop for Line<S> {
+    fn drop(&mut self) {
+        self.heard.missed(&self.node);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixStream;
+
+    use trierarch_controllers::Controller as _;
+    use trierarch_controllers::node_lifecycle::NodeLifecycle;
+
+    use super::*;
+
+    #[test]
+    fn a_node_is_missed_when_its_answer_is_not_there_in_the_next_round() {
+        let (heard, now) = (Heard::new(Arc::new(crate::clock::now)), Instant::now());
+        let alarms = NodeLifecycle::hearing(heard.clone(), SILENCE_MAX, crate::clock::now()).alarms().unwrap();
+        let (leader, mut node) = UnixStream::pair().unwrap();
+        leader.set_nonblocking(true).unwrap();
+        let mut answer = || {
+            let mut byte = [0];
+            node.read_exact(&mut byte).and_then(|()| node.write_all(&byte)).unwrap();
+            byte[0]
+        };
+        let mut line = Line::begin(leader, "n", 1, heard, now).unwrap();
+        let mut go_on = |round: u32| line.go_on(round, now + ping::INTERVAL * round).map(|()| (line.is_late, alarms.len())).ok();
+        assert_eq!((answer(), go_on(7)), (ping::RENEW, Some((false, 0))));
+        assert_eq!(go_on(8), Some((true, 1)));
+        assert_eq!((answer(), go_on(9)), (ping::PING, Some((false, 1))));
+        assert_eq!((answer(), go_on(10)), (ping::RENEW, Some((false, 1))));
+        assert_eq!((go_on(14), go_on(15)), (Some((true, 2)), None));
     }
 }

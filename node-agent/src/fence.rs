@@ -50,6 +50,10 @@ impl Fence {
         fs::read_dir(self.0.join("pods")).into_iter().flatten().flatten().filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
+    pub(crate) fn has_pods(&self) -> bool {
+        !self.pods().is_empty()
+    }
+
     fn holds(&self) -> bool {
         fs::read_to_string(self.0.join("until")).ok().and_then(|text| text.parse().ok()) > Some(uptime().as_millis())
     }
@@ -60,7 +64,7 @@ impl Fence {
     }
 
     fn ensure_watchdog(&self) -> io::Result<()> {
-        if !self.pods().is_empty() && self.lock()?.is_some_and(|free| free.unlock().is_ok()) {
+        if self.has_pods() && self.lock()?.is_some_and(|free| free.unlock().is_ok()) {
             crate::companion::start("node-fence", &self.0)?;
         }
         Ok(())

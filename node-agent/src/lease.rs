@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::sync::{oneshot, watch};
 use trierarch_api::{Reason, departure, ping};
@@ -65,23 +66,35 @@ impl Lease {
         let mut known: Option<Value> = None;
         let mut ticks = tokio::time::interval(self.heartbeat);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        let (mut leaders, mut is_pinged, mut failed) = (self.pings.leaders.subscribe(), false, false);
+        let (mut leaders, mut pinging, mut failed, mut last) = (self.pings.leaders.subscribe(), 0, false, clock::now());
         loop {
             tokio::select! {
-                _ = ticks.tick(), if !is_pinged || failed => {}
-                _ = leaders.changed() => ticks.reset(),
+                _ = ticks.tick(), if pinging == 0 || failed => {}
+                _ = leaders.changed() => {
+                    ticks.reset();
+                    let is_only_asked = pinging > 0 && *leaders.borrow() == pinging;
+                    if is_only_asked && !failed && !is_due(last, clock::now()) && !self.fence.has_pods() {
+                        continue;
+                    }
+                }
+                () = self.pings.wanted.notified() => {}
                 // a stopping pod waits for this; without a sender there is nothing to tell any more
                 Ok(()) = applied.changed() => {}
             }
             let rules = *applied.borrow_and_update();
-            is_pinged = *leaders.borrow_and_update() > 0;
-            let interval = if is_pinged { ping::INTERVAL * ping::PER_RENEWAL } else { self.heartbeat };
+            (pinging, last) = (*leaders.borrow_and_update(), clock::now());
+            let interval = match pinging {
+                0 => self.heartbeat,
+                _ if self.fence.has_pods() => ping::INTERVAL * ping::PER_RENEWAL,
+                _ => ping::QUIET_RENEWAL,
+            };
             let began = fence::uptime();
             let renewed = self.renew(known.take(), rules, interval).await;
-            if renewed.is_ok()
-                && let Err(error) = self.fence.renewed(began)
-            {
-                tracing::error!(node = self.name, %error, "Could not note the lease for fenced pods");
+            if renewed.is_ok() {
+                if let Err(error) = self.fence.renewed(began) {
+                    tracing::error!(node = self.name, %error, "Could not note the lease for fenced pods");
+                }
+                self.pings.renewed.send_replace(began);
             }
             // one failure may be that of a master which has just gone
             let failed_before = std::mem::replace(&mut failed, renewed.is_err());
@@ -135,6 +148,12 @@ impl Lease {
             Err(error) => Err(error),
         }
     }
+}
+
+/// Whether a node without fenced pods renews. By the clock, so that all of them do in the same round, and the masters rest in between.
+fn is_due(last: Timestamp, now: Timestamp) -> bool {
+    let [last, now] = [last, now].map(|time| time.as_second().div_euclid(ping::QUIET_RENEWAL.as_secs().cast_signed()));
+    last != now
 }
 
 /// Writes down which revision of EndpointSlices the node's rules follow.
@@ -226,5 +245,12 @@ mod tests {
         // what was under way ends
         let after = (0..100).take_while(|_| renewals.recv_timeout(Duration::from_millis(500)).is_ok()).count();
         assert!(after < 100, "it is renewed after the end");
+    }
+
+    #[test]
+    fn quiet_nodes_renew_in_the_same_round_whenever_they_began() {
+        let due = |last, now| is_due(Timestamp::from_second(last).unwrap(), Timestamp::from_second(now).unwrap());
+        assert_eq!([due(31, 54), due(50, 54), due(31, 64), due(50, 64)], [false, false, true, true]);
+        assert!(due(3600, 64), "a clock that was set back");
     }
 }

@@ -6,24 +6,36 @@ use std::time::Duration;
 
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 use trierarch_api::ping;
 
 /// Without a ping for so long the agent renews its Lease by itself, in time for the leader's 2.5 s.
 const LATE: Duration = Duration::from_millis(1400);
 /// After so many of these times in a row the connection is given up.
 const LATE_MAX: u32 = 5;
+const RENEWAL_WAIT: Duration = Duration::from_secs(2);
 
 /// What the threads that answer and the one of the Lease know of each other.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Pings {
-    /// On so many connections pings come in time: a former leader may still have one. Each news, also of the same number, asks for a renewal.
+    /// On so many connections pings come in time: a former leader may still have one. News of the same number is a [`ping::RENEW`].
     pub(crate) leaders: watch::Sender<usize>,
     /// The last renewal has failed. A node that cannot use the API does not answer.
     pub(crate) is_cut_off: Arc<std::sync::atomic::AtomicBool>,
+    /// Asks for a renewal now.
+    pub(crate) wanted: Arc<Notify>,
+    /// The uptime at which the last successful renewal began.
+    pub(crate) renewed: watch::Sender<Duration>,
 }
 
 impl Pings {
+    /// Has the Lease renewed, and returns when it is, or should have been.
+    pub(crate) async fn renew(&self) {
+        let (asked, mut renewed) = (crate::fence::uptime(), self.renewed.subscribe());
+        self.wanted.notify_one();
+        drop(tokio::time::timeout(RENEWAL_WAIT, renewed.wait_for(|began| *began >= asked)).await);
+    }
+
     /// Takes a connection off its runtime, and answers on it.
     pub(crate) fn take(self, connection: Upgraded) -> io::Result<()> {
         let parts = connection.downcast::<TokioIo<tokio_rustls::server::TlsStream<tokio::net::TcpStream>>>();

@@ -131,12 +131,13 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
             node_resolver: Arc::new(ResolvFile::new(&config.resolv_conf)),
             enforcement: Default::default(),
             plugins: Default::default(),
+            pings: Pings::default(),
             volume_usage: Default::default(),
         });
 
         let listener = crate::streaming::server::bind(&config).await?;
         let tasks = vec![
-            Task::spawn(node(Arc::clone(&context), network_up, listener.pings.clone())),
+            Task::spawn(node(Arc::clone(&context), network_up)),
             Task::spawn(crate::streaming::server::serve(Arc::clone(&context), pods.clone(), listener)),
             Task::spawn(network_policy::keep(Arc::clone(&context), pods.clone())),
             Task::spawn(storage::built_in::keep(Arc::clone(&context))),
@@ -205,12 +206,12 @@ fn start_kubelet(context: Arc<Context>, pods: Reflector<Pod>) -> KubeletThread {
 }
 
 /// Registers the node, keeps its Lease and status, and brings the network up once the node has a block of addresses.
-async fn node(context: Arc<Context>, network_up: watch::Sender<Option<Arc<PodNetwork>>>, pings: Pings) {
+async fn node(context: Arc<Context>, network_up: watch::Sender<Option<Arc<PodNetwork>>>) {
     let config = context.config.clone();
     node_status::register(&config).await;
     context.events.node(&config.node_name, false, "Starting", "Starting kubelet.");
     let (applied, applications) = watch::channel(None);
-    let lease = LeaseThread::pinged(&config, applications, pings)
+    let lease = LeaseThread::pinged(&config, applications, context.pings.clone())
         .inspect_err(|error| tracing::error!(node = config.node_name, %error, "Could not start the thread of the node's lease"));
     let status = Task::spawn(node_status::keep_status(Arc::clone(&context)));
     let nodes = &context.nodes;

@@ -193,7 +193,12 @@ impl Client {
             .user_agent(config.user_agent.clone())
             .connect_timeout(Duration::from_secs(3))
             .pool_idle_timeout(Duration::from_secs(90))
-            .http2_keep_alive_interval(Duration::from_secs(2))
+            // a machine that is gone is noticed by the kernels within 5 s, which wakes no process on either side
+            .tcp_keepalive(Duration::from_secs(2))
+            .tcp_keepalive_interval(Duration::from_secs(1))
+            .tcp_user_timeout(Duration::from_secs(5))
+            // for a process that stands still
+            .http2_keep_alive_interval(Duration::from_secs(15))
             .http2_keep_alive_timeout(Duration::from_secs(3))
             .http2_keep_alive_while_idle(false)
             .http2_adaptive_window(true)

@@ -48,7 +48,7 @@ impl Plan {
 
     /// Whether a pod stays and has been ready for long enough. If only time is missing, the plan looks again then.
     pub(crate) fn is_available(&mut self, pod: &Object, min_ready_seconds: i64, now: Timestamp) -> bool {
-        let state = availability(&pod.value(), min_ready_seconds, now);
+        let state = availability(pod, min_ready_seconds, now);
         if let Availability::In(left) = state {
             self.look_again_in(left);
         }

@@ -5,11 +5,15 @@ use std::time::Duration;
 
 use actix::{Actor, Arbiter};
 use tokio::sync::oneshot;
+use trierarch_api::ObjectKey;
 
 use crate::clock::Clock;
 use crate::cluster::{Cluster, Notice};
 use crate::events::Recorders;
 use crate::runner::{Controller, Runner, Running, SharedQueue, Stop};
+
+/// So many changes are looked at with one snapshot.
+const NOTICES_AT_ONCE: usize = 128;
 
 /// What the cluster's operator decides.
 #[derive(Clone, Debug)]
@@ -95,24 +99,43 @@ async fn dispatch(
     running: Vec<Running>,
     mut stopped: oneshot::Receiver<()>,
 ) {
+    for running in &running {
+        if let Some(alarms) = running.controller.alarms() {
+            // it ends with the arbiter
+            actix::spawn(pass_on(alarms, running.clone()));
+        }
+    }
     wake_all(&*cluster, &running);
+    let mut notices = Vec::new();
     loop {
-        let notice = tokio::select! {
+        tokio::select! {
             _ = &mut stopped => return,
-            notice = changes.recv() => notice,
-        };
-        match notice {
-            None => return,
-            Some(Notice::Resync) => wake_all(&*cluster, &running),
-            Some(Notice::Changed(change)) => {
-                let view = cluster.snapshot();
-                for running in &running {
-                    let mut keys = Vec::new();
-                    running.controller.wake(&change, &*view, &mut keys);
-                    running.wake(keys);
-                }
+            count = changes.recv_many(&mut notices, NOTICES_AT_ONCE) => if count == 0 {
+                return;
+            },
+        }
+        let view = cluster.snapshot();
+        for notice in notices.drain(..) {
+            let Notice::Changed(change) = notice else {
+                wake_all(&*cluster, &running);
+                continue;
+            };
+            for running in &running {
+                let mut keys = Vec::new();
+                running.controller.wake(&change, &*view, &mut keys);
+                running.wake(keys);
             }
         }
+        if !changes.is_empty() {
+            // decisions have their turn, however many changes come
+            tokio::task::yield_now().await;
+        }
+    }
+}
+
+async fn pass_on(mut alarms: tokio::sync::mpsc::UnboundedReceiver<ObjectKey>, running: Running) {
+    while let Some(key) = alarms.recv().await {
+        running.wake(vec![key]);
     }
 }
 

@@ -14,7 +14,7 @@ pub(crate) fn phase(pod: &Value) -> &str {
 
 /// Whether the pod still has work to do: neither finished nor being deleted.
 pub(crate) fn is_active(pod: &Object) -> bool {
-    pod.deletion_timestamp.is_none() && !is_finished(&pod.value())
+    pod.deletion_timestamp.is_none() && !pod.pod().is_finished()
 }
 
 /// Whether all its containers have ended for good.
@@ -81,14 +81,14 @@ pub(crate) enum Availability {
 }
 
 /// Whether a pod has been ready for `minReadySeconds`.
-pub(crate) fn availability(pod: &Value, min_ready_seconds: i64, now: Timestamp) -> Availability {
-    if !is_ready(pod) {
+pub(crate) fn availability(pod: &Object, min_ready_seconds: i64, now: Timestamp) -> Availability {
+    if !pod.pod().is_ready {
         return Availability::NotReady;
     }
     if min_ready_seconds == 0 {
         return Availability::Available;
     }
-    let Some(since) = ready_since(pod) else { return Availability::NotReady };
+    let Some(since) = ready_since(&pod.value()) else { return Availability::NotReady };
     let available_at = since.saturating_add(jiff::SignedDuration::from_secs(min_ready_seconds)).unwrap_or(since);
     match Duration::try_from(available_at.duration_since(now)) {
         Ok(left) if !left.is_zero() => Availability::In(left),

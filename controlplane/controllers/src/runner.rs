@@ -9,6 +9,7 @@ use actix::{Actor, ActorContext, AsyncContext, Context as ActorShell, Handler, M
 use actix::{ActorFutureExt, Addr};
 use jiff::Timestamp;
 use parking_lot::Mutex;
+use tokio::sync::mpsc;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{Object, ObjectKey, Snapshot};
 
@@ -51,6 +52,10 @@ pub trait Controller: Send + Sync + 'static {
     fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>);
     /// Reads and decides. Pure but for what the controller remembers of earlier observations.
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan;
+    /// Keys that news from outside of the API concerns. Asked for once, before the first decision.
+    fn alarms(&self) -> Option<mpsc::UnboundedReceiver<ObjectKey>> {
+        None
+    }
 }
 
 /// The queue that the dispatcher fills and the runner empties.
@@ -230,6 +235,7 @@ impl Handler<Stop> for Runner {
 }
 
 /// What the dispatcher knows of a running controller.
+#[derive(Clone)]
 pub(crate) struct Running {
     pub(crate) controller: Arc<dyn Controller>,
     pub(crate) queue: SharedQueue,

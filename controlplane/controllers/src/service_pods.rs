@@ -7,7 +7,6 @@ use trierarch_api::selector::LabelSelector;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{Object, ObjectKey, Snapshot};
 
-use crate::pod_facts;
 use crate::resources::{PODS, SERVICES};
 
 pub(crate) const HEADLESS: &str = "service.kubernetes.io/headless";
@@ -29,7 +28,7 @@ pub(crate) fn pods(service: &Object, selector: &LabelSelector, with_terminating:
     pods.filter(|pod| {
         selector.matches(&pod.labels)
             && (with_terminating || pod.deletion_timestamp.is_none())
-            && !pod_facts::is_finished(&pod.value())
+            && !pod.pod().is_finished()
             && !addresses(&pod.value()).is_empty()
     })
     .collect()
@@ -113,13 +112,11 @@ pub(crate) fn wake_services(change: &Change, view: &dyn Snapshot, keys: &mut Vec
 
 /// Whether a change of a pod can change an endpoint.
 fn pod_matters(old: &Object, new: &Object) -> bool {
-    let (before, after) = (old.value(), new.value());
+    let (before, after) = (old.pod(), new.pod());
+    let has_moved = || !old.has_status_of(new) && addresses(&old.value()) != addresses(&new.value());
     old.labels != new.labels
         || old.uid != new.uid
         || old.deletion_timestamp.is_some() != new.deletion_timestamp.is_some()
-        || pod_facts::phase(&before) != pod_facts::phase(&after)
-        || pod_facts::is_ready(&before) != pod_facts::is_ready(&after)
-        || before["status"]["podIPs"] != after["status"]["podIPs"]
-        || before["status"]["podIP"] != after["status"]["podIP"]
-        || pod_facts::node(&before) != pod_facts::node(&after)
+        || (&before.phase, before.is_ready, &before.node) != (&after.phase, after.is_ready, &after.node)
+        || has_moved()
 }

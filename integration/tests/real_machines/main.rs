@@ -208,7 +208,7 @@ fn health(_: &mut Lan) -> Result<()> {
     soon(1, "trierarch health | grep -cE '^ok +(master|node)' | grep -x 7")?;
     on(4, "trierarch health | grep -cE '^ok +(node m4|inotify watches|port 10250)' | grep -x 3")?;
     // nodes that answer the leader's pings write seldom
-    soon(1, &kubectl("get leases -n kube-node-lease -o 'jsonpath={.items[*].spec.leaseDurationSeconds}' | grep -x '40 40 40 40'"))?;
+    soon(1, &kubectl("get leases -n kube-node-lease -o 'jsonpath={.items[*].spec.leaseDurationSeconds}' | grep -x '120 120 120 120'"))?;
     refused(
         4,
         "trap 'echo 1 >$file' EXIT; file=/proc/sys/net/ipv4/ip_forward; echo 0 >$file; trierarch health >&2",

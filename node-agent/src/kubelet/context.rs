@@ -57,6 +57,7 @@ pub struct Context {
     pub node_resolver: Arc<trierarch_network::resolv::ResolvFile>,
     pub(crate) enforcement: crate::network_policy::Enforcement,
     pub(crate) plugins: crate::storage::csi::Plugins,
+    pub(crate) pings: crate::pings::Pings,
     pub(crate) volume_usage: Mutex<crate::storage::built_in::Usage>,
 }
 

@@ -310,10 +310,12 @@ pub async fn start_container(
         Err(waiting) => return Started::No(waiting),
     };
     let can_move = context.nodes.objects().len() > 1 && storage::Notes::of(context, pod).volumes.values().all(|note| !note.is_local);
-    if fence::applies(pod, can_move)
-        && let Err(error) = Fence::of(&context.config.data_dir).admit(context.client(), pod).await
-    {
-        return Started::No(waiting("ContainerCreating", format!("the pod might run elsewhere: {error}"), RETRY));
+    if fence::applies(pod, can_move) {
+        // a node without fenced pods renews too seldom for one
+        context.pings.renew().await;
+        if let Err(error) = Fence::of(&context.config.data_dir).admit(context.client(), pod).await {
+            return Started::No(waiting("ContainerCreating", format!("the pod might run elsewhere: {error}"), RETRY));
+        }
     }
     let turn = context.turns.acquire().await;
     let made = {

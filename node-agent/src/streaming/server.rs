@@ -35,7 +35,6 @@ use crate::config::AgentConfig;
 use crate::kubelet::context::Context;
 use crate::kubelet::pod_status::container_id;
 use crate::kubelet::runs;
-use crate::pings::Pings;
 use crate::run::AgentError;
 
 /// Who may come in: masters, whose certificates are in this group, and any other client that is allowed everything.
@@ -55,7 +54,6 @@ type Body = BoxBody<Bytes, Infallible>;
 pub struct Listener {
     tcp: TcpListener,
     tls: TlsAcceptor,
-    pub(crate) pings: Pings,
 }
 
 /// Opens the streaming port.
@@ -75,21 +73,19 @@ pub async fn bind(config: &AgentConfig) -> Result<Listener, AgentError> {
     tls.alpn_protocols = vec![b"http/1.1".to_vec()];
     let address = config.streaming_address;
     let tcp = TcpListener::bind(address).await.map_err(|source| AgentError::Streaming { address, source })?;
-    Ok(Listener { tcp, tls: TlsAcceptor::from(Arc::new(tls)), pings: Pings::default() })
+    Ok(Listener { tcp, tls: TlsAcceptor::from(Arc::new(tls)) })
 }
 
 struct Server {
     context: Arc<Context>,
     pods: Reflector<Pod>,
-    pings: Pings,
     scrapers: Scrapers,
     rates: parking_lot::Mutex<Rates>,
 }
 
 /// Serves for ever.
 pub async fn serve(context: Arc<Context>, pods: Reflector<Pod>, listener: Listener) {
-    let server =
-        Arc::new(Server { context, pods, pings: listener.pings, scrapers: Scrapers::default(), rates: parking_lot::Mutex::default() });
+    let server = Arc::new(Server { context, pods, scrapers: Scrapers::default(), rates: parking_lot::Mutex::default() });
     let strangers = Arc::new(Semaphore::new(STRANGERS_MAX));
     loop {
         let Ok(stranger) = Arc::clone(&strangers).acquire_owned().await else { return };
@@ -247,7 +243,7 @@ impl Server {
     }
 
     fn ping(&self, request: Request<Incoming>) -> Response<Body> {
-        let pings = self.pings.clone();
+        let pings = self.context.pings.clone();
         tokio::spawn(async move {
             if let Err(error) = hyper::upgrade::on(request).await.map_err(std::io::Error::other).and_then(|upgraded| pings.take(upgraded)) {
                 tracing::debug!(%error, "Could not upgrade a connection");

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 /// A limit is told from this share on. Nodes evict pods when 90 % of their disk are used.
 const NEAR_PERCENT: u64 = 85;
-/// A node that is ready has renewed its Lease within seconds, so a time further away than this is its clock's.
+/// A node that is ready renews its Lease four times within its duration, so a time so much further away is its clock's.
 const SKEW_SECONDS_MAX: i64 = 30;
 
 /// One thing that was looked at.
@@ -109,8 +109,9 @@ pub fn node(node: &Value, lease: &Value, now: Timestamp) -> Outcome {
         return Outcome::failure(message(pressure), "make room there, or add a node");
     }
     let renewed = lease["spec"]["renewTime"].as_str().and_then(|time| time.parse::<Timestamp>().ok());
+    let interval = lease["spec"]["leaseDurationSeconds"].as_i64().unwrap_or_default().clamp(0, 3600) / 4;
     match renewed.map(|renewed| renewed.duration_since(now).as_secs()) {
-        Some(skew) if skew.abs() > SKEW_SECONDS_MAX => Outcome::Warning {
+        Some(skew) if !(-SKEW_SECONDS_MAX - interval..=SKEW_SECONDS_MAX).contains(&skew) => Outcome::Warning {
             problem: format!("its clock differs from this machine's by {skew:+} s"),
             cure: "certificates and tokens depend on it: timedatectl set-ntp true, on both".to_owned(),
         },

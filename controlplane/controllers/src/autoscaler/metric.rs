@@ -125,7 +125,7 @@ impl Workload<'_> {
         let (pods, aimed, current) = match (millis(&stated["target"]["averageValue"]), self.target.replicas.max(1) as u128) {
             (Some(each), pods) => (pods, each * pods, json!({"averageValue": quantity(used / pods)})),
             (None, _) => {
-                let ready = self.pods.iter().filter(|pod| is_active(pod) && is_ready(&pod.value())).count();
+                let ready = self.pods.iter().filter(|pod| is_active(pod) && pod.pod().is_ready).count();
                 (ready.max(1) as u128, millis(&stated["target"]["value"]).ok_or("it has no target")?, json!({"value": quantity(used)}))
             }
         };

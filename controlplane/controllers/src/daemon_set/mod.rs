@@ -26,8 +26,7 @@ impl Controller for DaemonSets {
     fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         keys.extend(keys::owners(change, view, (&DAEMON_SETS, "DaemonSet"), &[PODS, REVISIONS]));
         let both = change.old.as_ref().zip(change.new.as_ref());
-        if change.resource == NODES && both.is_none_or(|(old, new)| old.labels != new.labels || old.value()["spec"] != new.value()["spec"])
-        {
+        if change.resource == NODES && both.is_none_or(|(old, new)| old.labels != new.labels || !old.has_spec_of(new)) {
             keys.extend(self.all(view));
         }
     }

@@ -13,7 +13,7 @@ use crate::action::{Plan, StatusWrite};
 use crate::children::{self, BURST, share};
 use crate::history::{History, LABEL};
 use crate::names;
-use crate::pod_facts::{self, is_finished, is_ready, replaceable_in};
+use crate::pod_facts::{self, replaceable_in};
 use crate::resources::{NODES, PODS};
 
 const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -55,7 +55,7 @@ pub(super) fn plan(set: &Object, view: &dyn Snapshot, now: Timestamp) -> Result<
         for &pod in here.iter().filter(|pod| pod.deletion_timestamp.is_none()) {
             let is_second = !surges && new.or(old).is_some();
             let slot = if pod.labels.get(LABEL) == hash { &mut new } else { &mut old };
-            match (is_finished(&pod.value()), replaceable_in(pod, now)) {
+            match (pod.pod().is_finished(), replaceable_in(pod, now)) {
                 (true, Some(left)) => plan.look_again_in(left),
                 (false, _) if slot.is_none() && !is_second => {
                     *slot = Some((pod, plan.is_available(pod, number(spec, "minReadySeconds"), now)))
@@ -67,7 +67,7 @@ pub(super) fn plan(set: &Object, view: &dyn Snapshot, now: Timestamp) -> Result<
         status.desired_number_scheduled += 1;
         status.current_number_scheduled += usize::from(!here.is_empty());
         status.updated_number_scheduled += usize::from(new.is_some() && old.is_none());
-        status.number_ready += usize::from(new.iter().chain(&old).any(|(pod, _)| is_ready(&pod.value())));
+        status.number_ready += usize::from(new.iter().chain(&old).any(|(pod, _)| pod.pod().is_ready));
         status.number_available += usize::from(is_served);
         status.number_unavailable += usize::from(!is_served);
         changing += usize::from(if surges { old.is_some() && here.len() > 1 } else { !is_served });

@@ -6,7 +6,7 @@ use serde_json::Value;
 use trierarch_api::selector::LabelSelector;
 use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot};
 
-use crate::pod_facts::{self, number};
+use crate::pod_facts::number;
 use crate::resources::{DEPLOYMENTS, PODS, REPLICA_SETS};
 
 /// A ReplicaSet of a Deployment.
@@ -64,7 +64,7 @@ pub fn snapshot(key: &ObjectKey, view: &dyn Snapshot) -> Option<Rollout> {
                 replicas: value["spec"]["replicas"].as_i64().unwrap_or(1),
                 actual: number(&value["status"]["replicas"]),
                 available: number(&value["status"]["availableReplicas"]),
-                living_pods: pods.iter().filter(|pod| !pod_facts::is_finished(&pod.value())).count(),
+                living_pods: pods.iter().filter(|pod| !pod.pod().is_finished()).count(),
                 object,
             }
         })

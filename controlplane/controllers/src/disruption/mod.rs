@@ -13,7 +13,7 @@ use trierarch_api::{Object, ObjectKey, Registry, Snapshot};
 
 use crate::action::{Plan, StatusWrite};
 use crate::children::{amount, selector, share};
-use crate::pod_facts::{is_ready, time};
+use crate::pod_facts::time;
 use crate::resources::{BUDGETS, PODS};
 use crate::runner::{Context, Controller};
 use crate::scalable::Scalable;
@@ -55,7 +55,7 @@ impl Controller for Budgets {
             let granted = &value["status"]["disruptedPods"][&pod.name];
             // one that came later is the successor of the evicted one
             if pod.creation_timestamp > time(granted) || plan.has_passed(time(granted), DELETION_SECONDS_MAX, context.now) {
-                healthy += usize::from(is_ready(&pod.value()));
+                healthy += usize::from(pod.pod().is_ready);
             } else {
                 disrupted.insert(&pod.name, granted);
             }

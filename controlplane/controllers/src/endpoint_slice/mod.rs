@@ -13,7 +13,6 @@ use trierarch_api::{IndexTerm, ObjectKey, Snapshot};
 pub use plan::plan;
 
 use crate::action::{Action, Plan};
-use crate::pod_facts;
 use crate::resources::{ENDPOINT_SLICES, NODES, PODS, SERVICES};
 use crate::runner::{Context, Controller};
 use crate::service_pods;
@@ -74,7 +73,7 @@ impl Controller for EndpointSliceController {
         let pods = service_pods::pods(&service, &selector, true, context.view);
         let mut zones = HashMap::new();
         for pod in &pods {
-            let node = pod_facts::node(&pod.value()).to_owned();
+            let node = pod.pod().node.clone();
             if let Some(zone) = context.view.get(&NODES, "", &node).and_then(|node| node.labels.get(ZONE).cloned()) {
                 zones.insert(node, zone);
             }

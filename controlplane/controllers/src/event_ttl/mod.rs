@@ -32,7 +32,7 @@ impl EventTtl {
 
 /// When the event was last seen to happen; its creation at the earliest.
 fn last_seen(event: &Object) -> Option<Timestamp> {
-    let value = event.value();
+    let value = event.value_in_passing();
     let time = |value: &Value| value.as_str().and_then(|text| text.parse().ok());
     let named = [&value["lastTimestamp"], &value["eventTime"], &value["series"]["lastObservedTime"]].into_iter().filter_map(time);
     named.chain(event.creation_timestamp).max()
@@ -50,10 +50,9 @@ impl Controller for EventTtl {
     fn wake(&self, _: &Change, _: &dyn Snapshot, _: &mut Vec<ObjectKey>) {}
 
     fn decide(&self, _: &ObjectKey, context: &Context<'_>) -> Plan {
-        let is_old = |event: &Object| {
-            let age = last_seen(event).and_then(|seen| Duration::try_from(context.now.duration_since(seen)).ok());
-            age.is_some_and(|age| age >= self.ttl)
-        };
+        let is_past = |time: Timestamp| Duration::try_from(context.now.duration_since(time)).is_ok_and(|age| age >= self.ttl);
+        // a young one need not be parsed
+        let is_old = |event: &Object| event.creation_timestamp.is_none_or(is_past) && last_seen(event).is_some_and(is_past);
         let old = context.view.list(&EVENTS, None).into_iter().filter(|event| is_old(event));
         let actions: Vec<Action> = old.take(REMOVED_AT_ONCE_MAX).map(|event| Action::delete_now(&event)).collect();
         let requeue_after = Some(if actions.len() < REMOVED_AT_ONCE_MAX { LOOK_AGAIN } else { Duration::ZERO });

@@ -10,7 +10,7 @@ use trierarch_api::{Object, ObjectKey, Snapshot};
 
 use crate::action::{Action, Plan, Report};
 use crate::keys;
-use crate::pod_facts::{is_true, node};
+use crate::pod_facts::is_true;
 use crate::resources::{LEASES, PODS};
 use crate::runner::{Context, Controller};
 
@@ -63,7 +63,7 @@ impl Controller for Fencing {
         if key.resource == LEASES {
             self.renewed_at(&key.name, context);
         } else if let Some(pod) = context.get(key).filter(|pod| waits(pod))
-            && plan.has_passed(Some(self.renewed_at(node(&pod.value()), context)), DEAD_AFTER.as_secs().cast_signed(), context.now)
+            && plan.has_passed(Some(self.renewed_at(&pod.pod().node, context)), DEAD_AFTER.as_secs().cast_signed(), context.now)
         {
             let why = "The lease of its node has run out, so the pod no longer runs there".to_owned();
             plan.actions = vec![Action::delete_now(&pod), Action::Record(Report::warning(&pod, "Fenced", why))];

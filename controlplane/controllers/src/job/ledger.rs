@@ -113,7 +113,7 @@ impl<'a> Ledger<'a> {
             let index = open_index(pod);
             if ledger.succeeded.uncounted.contains(uid) || ledger.failed.uncounted.contains(uid) {
                 ledger.settled.push(pod);
-            } else if phase(&pod.value()) == "Succeeded" {
+            } else if pod.pod().phase == "Succeeded" {
                 match index {
                     _ if !is_indexed => drop(ledger.succeeded.uncounted.insert(uid.to_owned())),
                     Some(index) => completed.push(index),

@@ -13,7 +13,7 @@ use super::verdict::{self, Verdict};
 use crate::action::{Action, Plan, Report, StatusWrite};
 use crate::children::{self, BURST, amount};
 use crate::events::seconds;
-use crate::pod_facts::{ended_at, is_active, is_finished, is_ready, is_true, node, phase, time};
+use crate::pod_facts::{ended_at, is_active, is_true, time};
 use crate::resources::PODS;
 use crate::{conditions, names};
 
@@ -32,8 +32,8 @@ struct Job<'a> {
 pub(super) fn plan(object: &Object, view: &dyn Snapshot, now: Timestamp) -> Result<Plan, Box<Plan>> {
     let (value, pods, mut plan) = (object.value(), children::of(view, object, &PODS, &|_| true)?, Plan::nothing());
     let (mut active, terminating): (Vec<&Object>, _) =
-        pods.iter().map(|pod| &**pod).filter(|pod| !is_finished(&pod.value())).partition(|pod| is_active(pod));
-    active.sort_by_cached_key(|pod| (!is_ready(&pod.value()), node(&pod.value()).is_empty(), pod.creation_timestamp));
+        pods.iter().map(|pod| &**pod).filter(|pod| !pod.pod().is_finished()).partition(|pod| is_active(pod));
+    active.sort_by_cached_key(|pod| (!pod.pod().is_ready, pod.pod().node.is_empty(), pod.creation_timestamp));
     let job = Job {
         object,
         spec: &value["spec"],
@@ -54,7 +54,7 @@ pub(super) fn plan(object: &Object, view: &dyn Snapshot, now: Timestamp) -> Resu
     status["startTime"] = json!(started.map(seconds));
     status["active"] = job.active.len().into();
     status["terminating"] = job.terminating.len().into();
-    status["ready"] = job.active.iter().filter(|pod| is_ready(&pod.value())).count().into();
+    status["ready"] = job.active.iter().filter(|pod| pod.pod().is_ready).count().into();
     // the latest pod of an index is the only record of how often that has failed
     let is_needed = |pod: &Object| {
         verdict.is_none()
@@ -101,7 +101,7 @@ impl Job<'_> {
         } else {
             plan.actions.extend(self.active.iter().map(|pod| children::delete(self.object, pod)));
         }
-        if self.pods.iter().all(|pod| is_finished(&pod.value()) && !is_tracked(pod)) {
+        if self.pods.iter().all(|pod| pod.pod().is_finished() && !is_tracked(pod)) {
             conditions::set(status, ended, true, why, self.now);
             let report = if verdict.is_success {
                 status["completionTime"] = seconds(self.now).into();
@@ -164,7 +164,7 @@ impl Job<'_> {
         let counts = |pod: &Object| has_failed(self.spec, pod) && (is_tracked(pod) || pod.deletion_timestamp.is_none());
         let mut failures: Vec<_> = self.pods.iter().filter(|pod| counts(pod)).map(|pod| ended_at(pod)).collect();
         if !failures.is_empty() {
-            let success = self.pods.iter().filter(|pod| phase(&pod.value()) == "Succeeded").filter_map(|pod| ended_at(pod)).max();
+            let success = self.pods.iter().filter(|pod| pod.pod().phase == "Succeeded").filter_map(|pod| ended_at(pod)).max();
             failures.retain(|failure| *failure > success);
         }
         failures.iter().max().is_none_or(|last| plan.has_passed(*last, pause_seconds(failures.len()), self.now))

@@ -13,6 +13,8 @@ use crate::runner::{Context, Controller};
 
 /// There is one key, so that two nodes never get the same share.
 const KEY: &str = "pod-network";
+/// So many of the nodes that get no addresses are told so.
+const WARNINGS_MAX: usize = 100;
 
 /// The controller of `spec.podCIDR`.
 pub struct NodeIpam {
@@ -71,6 +73,8 @@ impl Controller for NodeIpam {
         let mut free = free(cluster, self.node_mask, &taken);
         for node in nodes.iter().filter(|node| !node.value()["spec"]["podCIDR"].is_string()) {
             match free.next() {
+                // each node that comes would have all others told again
+                None if plan.actions.len() >= WARNINGS_MAX => break,
                 Some(network) => {
                     plan.actions.push(Action::merge(node, json!({"spec": {"podCIDR": network, "podCIDRs": [network]}})));
                 }

@@ -1,5 +1,6 @@
 //! Notices when a node falls silent, and says so: its conditions, its taints, the readiness of its pods.
 
+mod heard;
 mod plan;
 #[cfg(test)]
 mod tests;
@@ -13,6 +14,7 @@ use parking_lot::Mutex;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot};
 
+pub use heard::Heard;
 pub use plan::{Watched, evictions_stop, plan};
 
 use crate::action::Plan;
@@ -23,31 +25,14 @@ use crate::runner::{Context, Controller};
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
-/// When each node last gave a sign of life, by the leader's clock: clocks of nodes may differ. Clones share it.
-#[derive(Clone)]
-pub struct Heard {
-    clock: Clock,
-    last: Arc<Mutex<HashMap<String, Timestamp>>>,
-}
-
-impl Heard {
-    pub fn new(clock: Clock) -> Self {
-        Self { clock, last: Arc::default() }
-    }
-
-    /// Notes that a node lives.
-    pub fn of(&self, node: &str) {
-        let now = (self.clock)();
-        self.last.lock().insert(node.to_owned(), now);
-    }
-}
-
 /// The controller of nodes' health.
 pub struct NodeLifecycle {
     grace: Duration,
     elected_at: Timestamp,
     heard: Heard,
     silent: Mutex<HashMap<String, ()>>,
+    /// Whether evictions stop, and before which revision that need not be counted again.
+    counted: Mutex<(bool, u64)>,
 }
 
 impl NodeLifecycle {
@@ -58,7 +43,17 @@ impl NodeLifecycle {
 
     /// The same, with the signs of life that the caller notes in `heard` beside those in the API.
     pub fn hearing(heard: Heard, grace: Duration, elected_at: Timestamp) -> Self {
-        Self { grace, elected_at, heard, silent: Mutex::default() }
+        Self { grace, elected_at, heard, silent: Mutex::default(), counted: Mutex::default() }
+    }
+
+    /// When thousands fall silent, not each of them counts all the others: a count serves until a hundredth of them may have changed.
+    fn evictions_stop(&self, view: &dyn Snapshot) -> bool {
+        let mut counted = self.counted.lock();
+        if view.revision() >= counted.1 {
+            let nodes = view.list(&NODES, None);
+            *counted = (evictions_stop(&nodes), view.revision() + nodes.len() as u64 / 100);
+        }
+        counted.0
     }
 }
 
@@ -102,7 +97,7 @@ impl Controller for NodeLifecycle {
                     keys.push(node.key());
                 }
                 (Some(node), None) => {
-                    self.heard.last.lock().remove(&node.name);
+                    self.heard.forget(&node.name);
                     self.silent.lock().remove(&node.name);
                     // fewer nodes: the share of silent ones has changed
                     keys.extend(self.all(view));
@@ -111,32 +106,38 @@ impl Controller for NodeLifecycle {
             }
         } else if change.resource == PODS
             && let Some(pod) = new
-            && !self.silent.lock().is_empty()
+            && pod.pod().is_ready
+            && self.silent.lock().contains_key(&pod.pod().node)
         {
-            let node = crate::pod_facts::node(&pod.value()).to_owned();
-            if self.silent.lock().contains_key(&node) {
-                keys.push(ObjectKey::new(NODES, "", &node));
-            }
+            keys.push(ObjectKey::new(NODES, "", &pod.pod().node));
         }
     }
 
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
         let Some(node) = context.view.get(&NODES, "", &key.name) else { return Plan::nothing() };
-        let heard = *self.heard.last.lock().entry(key.name.clone()).or_insert(self.elected_at);
-        let silent_for = Duration::try_from(context.now.duration_since(heard)).unwrap_or_default();
-        let silent = silent_for >= self.grace;
+        let since = self.heard.silent_since(&key.name, self.elected_at);
+        let silent_for = since.map(|since| Duration::try_from(context.now.duration_since(since)).unwrap_or_default());
+        let silent = silent_for >= Some(self.grace);
         if silent {
             self.silent.lock().insert(key.name.clone(), ());
         } else {
             self.silent.lock().remove(&key.name);
         }
-        // every node is looked at all the time, so all the others only where they matter
-        let evictions_stop = (silent || !is_ready(&node.value())) && evictions_stop(&context.view.list(&NODES, None));
+        let is_in_doubt = silent || !is_ready(&node.value());
+        let evictions_stop = is_in_doubt && self.evictions_stop(context.view);
         let pods: Vec<Arc<Object>> =
             if silent { context.view.by_term(&PODS, None, &IndexTerm::Node(key.name.clone())) } else { Vec::new() };
         let mut plan = plan(&Watched { node: &node, silent, pods: &pods, evictions_stop }, context.now);
-        // a silent node is looked at again because the others may come back, and evictions begin
-        plan.look_again_in(if silent { self.grace } else { self.grace - silent_for });
+        match silent_for {
+            Some(silent_for) if !silent => plan.look_again_in(self.grace - silent_for),
+            // the others may come back, and evictions begin
+            _ if is_in_doubt => plan.look_again_in(self.grace),
+            _ => {}
+        }
         plan
+    }
+
+    fn alarms(&self) -> Option<tokio::sync::mpsc::UnboundedReceiver<ObjectKey>> {
+        Some(self.heard.alarms())
     }
 }

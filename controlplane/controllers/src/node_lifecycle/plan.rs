@@ -57,7 +57,7 @@ pub fn plan(watched: &Watched<'_>, now: Timestamp) -> Plan {
                 format!("Node {} status is now: NodeNotReady", node.name),
             )));
         }
-        plan.actions.extend(watched.pods.iter().filter(|pod| is_ready(&pod.value())).flat_map(|pod| unready(pod, now)));
+        plan.actions.extend(watched.pods.iter().filter(|pod| pod.pod().is_ready).flat_map(|pod| unready(pod, now)));
     }
     if let Some(patch) = taints(node, state, watched.evictions_stop, now) {
         plan.actions.push(Action::merge(node, patch));

@@ -155,3 +155,22 @@ fn conditions_and_cordon_become_taints() {
         ]
     );
 }
+
+#[test]
+fn a_node_that_is_vouched_for_needs_no_timer_and_is_silent_from_its_last_answer() {
+    let world = World::new(&["a", "b"]);
+    let (heard, mut alarms) = (&world.lifecycle.heard, world.lifecycle.alarms().unwrap());
+    world.cluster.advance(GRACE * 2);
+    heard.vouch("a", Duration::from_secs(1));
+    heard.of("b");
+    assert_eq!((world.decide("a").requeue_after, world.decide("b").requeue_after), (None, Some(GRACE)));
+    world.cluster.advance(Duration::from_secs(1));
+    assert!(alarms.is_empty());
+    heard.missed("a");
+    heard.missed("a");
+    assert_eq!((alarms.try_recv().unwrap().name.as_str(), alarms.len()), ("a", 0));
+    assert_eq!(world.decide("a").requeue_after, Some(Duration::from_millis(500)));
+    world.cluster.advance(Duration::from_millis(500));
+    world.settle();
+    assert!(!is_ready(&world.node("a")) && is_ready(&world.node("b")));
+}

@@ -57,7 +57,7 @@ impl Controller for PodGc {
     fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         let mut keys: Vec<ObjectKey> = view.list(&NODES, None).iter().map(|node| node.key()).collect();
         for pod in view.list(&PODS, None) {
-            match pod_facts::node(&pod.value()) {
+            match pod.pod().node.as_str() {
                 "" if pod.deletion_timestamp.is_some() => keys.push(pod.key()),
                 "" => {}
                 node => keys.push(node_key(node)),
@@ -73,14 +73,13 @@ impl Controller for PodGc {
         } else if change.resource == PODS
             && let Some(pod) = &change.new
         {
-            let value = pod.value();
-            match pod_facts::node(&value) {
+            match pod.pod().node.as_str() {
                 "" if pod.deletion_timestamp.is_some() => keys.push(pod.key()),
                 "" => {}
                 node if view.get(&NODES, "", node).is_none_or(|node| is_out_of_service(&node.value())) => keys.push(node_key(node)),
                 _ => {}
             }
-            if pod_facts::is_finished(&value) && change.old.as_ref().is_none_or(|old| !pod_facts::is_finished(&old.value())) {
+            if pod.pod().is_finished() && change.old.as_ref().is_none_or(|old| !old.pod().is_finished()) {
                 keys.push(ObjectKey::new(PODS, "", FINISHED));
             }
         }
@@ -89,15 +88,14 @@ impl Controller for PodGc {
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
         let mut plan = Plan::nothing();
         if key.resource == PODS && key.namespace.is_empty() {
-            let mut finished: Vec<_> =
-                context.view.list(&PODS, None).into_iter().filter(|pod| pod_facts::is_finished(&pod.value())).collect();
+            let mut finished: Vec<_> = context.view.list(&PODS, None).into_iter().filter(|pod| pod.pod().is_finished()).collect();
             let surplus = finished.len().saturating_sub(self.finished_max);
             finished.sort_by_key(|pod| pod.creation_timestamp);
             plan.actions = finished[..surplus].iter().map(|pod| Action::delete_now(pod)).collect();
         } else if key.resource == PODS {
             if let Some(pod) = context.view.get(&PODS, &key.namespace, &key.name)
                 && pod.deletion_timestamp.is_some()
-                && pod_facts::node(&pod.value()).is_empty()
+                && pod.pod().node.is_empty()
             {
                 plan.actions = give_up(&pod, context.now);
             }

@@ -41,7 +41,7 @@ pub fn plan(replicated: &Replicated, now: Timestamp, failure: Option<&Failure>) 
         }
         if pod_facts::is_active(pod) {
             active.push(Arc::clone(pod));
-        } else if pod.deletion_timestamp.is_some() && !pod_facts::is_finished(&pod.value()) {
+        } else if pod.deletion_timestamp.is_some() && !pod.pod().is_finished() {
             terminating += 1;
         }
     }
@@ -109,11 +109,10 @@ fn status(
         if pod_facts::has_labels(&pod.labels, &spec["template"]["metadata"]["labels"]) {
             labelled += 1;
         }
-        let pod = pod.value();
-        if pod_facts::is_ready(&pod) {
+        if pod.pod().is_ready {
             ready += 1;
         }
-        match availability(&pod, min_ready_seconds, now) {
+        match availability(pod, min_ready_seconds, now) {
             Availability::Available => available += 1,
             Availability::In(left) => look_again = Some(look_again.map_or(left, |before| before.min(left))),
             Availability::NotReady => {}

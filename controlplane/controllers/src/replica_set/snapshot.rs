@@ -51,7 +51,7 @@ fn related_on_node(flavour: Flavour, owner: &Object, view: &dyn Snapshot) -> Has
     for uid in siblings {
         for pod in view.by_term(&PODS, Some(&owner.namespace), &IndexTerm::Owner(uid)) {
             if pod_facts::is_active(&pod) {
-                *on_node.entry(pod_facts::node(&pod.value()).to_owned()).or_default() += 1;
+                *on_node.entry(pod.pod().node.clone()).or_default() += 1;
             }
         }
     }

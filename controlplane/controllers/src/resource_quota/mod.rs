@@ -89,9 +89,9 @@ impl Controller for ResourceQuotas {
 /// Whether a change can lower what is used, or was made by a client that does not count (a change of a kind's own part).
 fn gives_back(change: &Change) -> bool {
     let (Some(old), Some(new)) = (&change.old, &change.new) else { return true };
-    let spec_changed = || old.value()["spec"] != new.value()["spec"];
+    let spec_changed = || !old.has_spec_of(new);
     if change.resource == PODS {
-        let over = |pod: &Arc<Object>| (crate::pod_facts::is_finished(&pod.value()), pod.deletion_timestamp);
+        let over = |pod: &Arc<Object>| (pod.pod().is_finished(), pod.deletion_timestamp);
         over(old) != over(new) || spec_changed()
     } else {
         change.resource == SERVICES && spec_changed()

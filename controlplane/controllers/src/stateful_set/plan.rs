@@ -13,7 +13,6 @@ use super::claims;
 use crate::action::{Plan, StatusWrite};
 use crate::children::{self, BURST, amount, share};
 use crate::history::{History, LABEL};
-use crate::pod_facts::{is_finished, is_ready, phase};
 use crate::resources::PODS;
 
 struct Member {
@@ -89,11 +88,11 @@ impl Set<'_> {
             let name = format!("{}-{ordinal}", self.object.name);
             match self.members.get(ordinal) {
                 Some(member) if !member.stays() => {}
-                Some(member) if is_finished(&member.pod.value()) => match crate::pod_facts::replaceable_in(&member.pod, now) {
+                Some(member) if member.pod.pod().is_finished() => match crate::pod_facts::replaceable_in(&member.pod, now) {
                     None => plan.actions.push(delete(member)),
                     Some(left) => plan.look_again_in(left),
                 },
-                Some(member) if phase(&member.pod.value()) == "Pending" => {
+                Some(member) if member.pod.pod().phase == "Pending" => {
                     plan.actions.extend(claims::create_missing(self.object, &name, self.view))
                 }
                 None if !claims::are_leaving(self.object, &name, self.view) => {
@@ -133,7 +132,7 @@ impl Set<'_> {
     }
 
     fn status(&self) -> Value {
-        let (ready, updated) = (self.count(|member| is_ready(&member.pod.value())), self.count(|member| member.is_of(self.update)));
+        let (ready, updated) = (self.count(|member| member.pod.pod().is_ready), self.count(|member| member.is_of(self.update)));
         let current = if [ready, updated, self.members.len()] == [self.wanted.len(); 3] { self.update } else { self.current };
         json!({
             "observedGeneration": self.object.generation, "collisionCount": 0, "replicas": self.members.len(), "readyReplicas": ready,

@@ -13,7 +13,7 @@ use crate::action::{Action, Plan, Report, Reports};
 use crate::cluster::{DeleteOptions, PatchKind};
 use crate::events::seconds;
 use crate::node_lifecycle::evictions_stop;
-use crate::pod_facts::{self, time};
+use crate::pod_facts::time;
 use crate::resources::{NODES, PODS};
 use crate::runner::{Context, Controller};
 
@@ -46,9 +46,9 @@ impl Controller for TaintEviction {
         } else if change.resource == PODS
             && let Some(pod) = &change.new
             && pod.deletion_timestamp.is_none()
-            && change.old.as_ref().is_none_or(|old| old.value()["spec"] != pod.value()["spec"])
+            && change.old.as_ref().is_none_or(|old| !old.has_spec_of(pod))
         {
-            let node = pod_facts::node(&pod.value()).to_owned();
+            let node = pod.pod().node.clone();
             if !node.is_empty() && view.get(&NODES, "", &node).is_some_and(|node| !taints(&node).is_empty()) {
                 keys.push(pod.key());
             }
@@ -60,7 +60,7 @@ impl Controller for TaintEviction {
         let Some(pod) = context.view.get(&PODS, &key.namespace, &key.name).filter(|pod| pod.deletion_timestamp.is_none()) else {
             return plan;
         };
-        let node = pod_facts::node(&pod.value()).to_owned();
+        let node = pod.pod().node.clone();
         let Some(node) = context.view.get(&NODES, "", &node) else { return plan };
         let taints = taints(&node);
         match due(&taints, &pod.value()["spec"]["tolerations"], context.now) {

@@ -9,7 +9,7 @@ use trierarch_api::{Object, Snapshot};
 
 use super::claim::users;
 use crate::action::{Action, Report};
-use crate::pod_facts::{is_finished, is_ready, node};
+use crate::pod_facts::is_ready;
 use crate::resources::NODES;
 
 /// What a node has mounted. A lost one holds nothing once its pods are gone: they go only when it is known to be off.
@@ -26,21 +26,21 @@ pub(super) fn actions(volume: &Object, claim: Option<&Object>, view: &dyn Snapsh
     }
     let attaches = view.get(&DRIVERS, "", driver).is_none_or(|driver| driver.value()["spec"]["attachRequired"] != false);
     let mut pods = claim.filter(|_| attaches).map(|claim| users(claim, view)).unwrap_or_default();
-    pods.retain(|pod| !is_finished(&pod.value()));
+    pods.retain(|pod| !pod.pod().is_finished());
     let (mut actions, mut attached) = (Vec::new(), BTreeSet::new());
     for attachment in
         view.list(&ATTACHMENTS, None).iter().filter(|each| each.value()["spec"]["source"]["persistentVolumeName"] == volume.name)
     {
         let name = at(&attachment.value(), "/spec/nodeName").to_owned();
         let is_mounted = view.get(&NODES, "", &name).is_some_and(|node| in_use(&node).contains(&unique_name(source)));
-        if attachment.deletion_timestamp.is_none() && !is_mounted && pods.iter().all(|pod| node(&pod.value()) != name) {
+        if attachment.deletion_timestamp.is_none() && !is_mounted && pods.iter().all(|pod| pod.pod().node != name) {
             actions.push(Action::delete(attachment));
         }
         attached.insert(name);
     }
     let is_shared = texts(spec, "accessModes").any(|mode| mode.ends_with("Many"));
     for pod in pods {
-        let name = node(&pod.value()).to_owned();
+        let name = pod.pod().node.clone();
         match attached.first() {
             _ if attached.contains(&name) => {}
             Some(other) if !is_shared => {

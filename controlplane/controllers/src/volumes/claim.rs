@@ -21,7 +21,7 @@ const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 /// The pods on nodes that name the claim.
 pub(super) fn users(claim: &Object, view: &dyn Snapshot) -> Vec<Arc<Object>> {
     let uses = |pod: &Value| !node(pod).is_empty() && claim_names(pod).any(|name| name == claim.name);
-    view.list(&PODS, Some(&claim.namespace)).into_iter().filter(|pod| uses(&pod.value())).collect()
+    view.list(&PODS, Some(&claim.namespace)).into_iter().filter(|pod| pod.pod().has_claims && uses(&pod.value())).collect()
 }
 
 pub(super) fn plan(claim: &Object, view: &dyn Snapshot) -> Plan {
@@ -105,7 +105,7 @@ fn unbound(claim: &Object, view: &dyn Snapshot) -> Plan {
         (NO_PROVISIONER, _) | (_, None) if has(annotations, SELECTED_NODE) => annotate(json!({SELECTED_NODE: null})),
         // a pod that names its node has never met the scheduler
         _ if waits => {
-            match users(claim, view).iter().find_map(|pod| view.get(&NODES, "", node(&pod.value()))).filter(|_| provisioner == BUILT_IN) {
+            match users(claim, view).iter().find_map(|pod| view.get(&NODES, "", &pod.pod().node)).filter(|_| provisioner == BUILT_IN) {
                 Some(node) => annotate(json!({SELECTED_NODE: node.name})),
                 None => Report::normal(claim, "WaitForFirstConsumer", "waiting for first consumer to be created before binding".to_owned())
                     .into(),

@@ -24,7 +24,7 @@ use crate::{children, keys};
 pub(crate) struct Volumes;
 
 fn has_ephemeral(pod: &Object) -> bool {
-    items(&pod.value()["spec"], "volumes").any(|volume| has(volume, "ephemeral")) && is_active(pod)
+    pod.pod().has_claims && is_active(pod) && items(&pod.value()["spec"], "volumes").any(|volume| has(volume, "ephemeral"))
 }
 
 impl Controller for Volumes {
@@ -39,7 +39,7 @@ impl Controller for Volumes {
 
     fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         let volume = |object: &Object, pointer| ObjectKey::new(VOLUMES, "", at(&object.value(), pointer));
-        for pod in keys::versions(change, &PODS) {
+        for pod in keys::versions(change, &PODS).filter(|pod| pod.pod().has_claims) {
             keys.extend(has_ephemeral(pod).then(|| pod.key()));
             for claim in claim_names(&pod.value()).filter_map(|name| view.get(&CLAIMS, &pod.namespace, &name)) {
                 keys.extend([claim.key(), volume(&claim, "/spec/volumeName")]);
