@@ -23,7 +23,7 @@ import (
 type server struct {
 	host, credentials string
 	tls               *tls.Config
-	pids              []int
+	pidFiles          []string
 }
 
 func must[T any](value T, err error) T {
@@ -33,7 +33,7 @@ func must[T any](value T, err error) T {
 	return value
 }
 
-// newServer reads KUBECONFIG:PID,PID.
+// newServer reads KUBECONFIG:PID_FILE,PID_FILE.
 func newServer(argument string) *server {
 	path, pids, _ := strings.Cut(argument, ":")
 	var config struct {
@@ -55,15 +55,20 @@ func newServer(argument string) *server {
 	} else {
 		s.tls.Certificates = []tls.Certificate{must(tls.X509KeyPair(user.Certificate, user.Key))}
 	}
-	for _, pid := range strings.Split(pids, ",") {
-		s.pids = append(s.pids, must(strconv.Atoi(pid)))
-	}
+	s.pidFiles = strings.Split(pids, ",")
 	return s
+}
+
+func (s *server) pids() (pids []int) {
+	for _, file := range s.pidFiles {
+		pids = append(pids, must(strconv.Atoi(strings.Fields(string(must(os.ReadFile(file))))[0])))
+	}
+	return pids
 }
 
 // cpu is what all its processes have used. Spec: clock_getcpuclockid(3).
 func (s *server) cpu() (used time.Duration) {
-	for _, pid := range s.pids {
+	for _, pid := range s.pids() {
 		var clock syscall.Timespec
 		if _, _, failure := syscall.Syscall(syscall.SYS_CLOCK_GETTIME, uintptr(^pid<<3|2), uintptr(unsafe.Pointer(&clock)), 0); failure != 0 {
 			log.Fatal("process ", pid, " has ended")
@@ -75,7 +80,7 @@ func (s *server) cpu() (used time.Duration) {
 
 // heapMiB is the anonymous memory of all its processes, and that of the largest.
 func (s *server) heapMiB() (all, largest float64) {
-	for _, pid := range s.pids {
+	for _, pid := range s.pids() {
 		found := regexp.MustCompile(`RssAnon:\s+(\d+)`).FindSubmatch(must(os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))))
 		own := must(strconv.ParseFloat(string(found[1]), 64)) / 1024
 		all, largest = all+own, max(largest, own)

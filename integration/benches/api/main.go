@@ -15,6 +15,8 @@ var (
 	rounds   = flag.Int("rounds", 5, "of which the median counts")
 	rows     = flag.String("rows", "", "a regular expression on the titles of the rows")
 	verbose  = flag.Bool("verbose", false, "print the figures behind each ratio")
+	schedule = flag.String("schedule", "", "this workload of the scheduler in the place of all rows")
+	third    = flag.String("third", "", "the address of our third master")
 	started  = time.Now()
 	// Ours, and Kubernetes if it takes part.
 	servers []*server
@@ -25,8 +27,13 @@ func main() {
 	for _, argument := range flag.Args() {
 		servers = append(servers, newServer(argument))
 	}
+	if *schedule != "" {
+		scheduling(*schedule)
+		return
+	}
 	requests()
 	readers()
+	sizes()
 }
 
 func theirs() *server {
@@ -108,4 +115,13 @@ func joined[T any](parts []T, text func(T) string) string {
 		texts = append(texts, text(part))
 	}
 	return strings.Join(texts, " / ")
+}
+
+func figures(format string, of []float64) string {
+	return joined(of, func(figure float64) string { return fmt.Sprintf(format, figure) })
+}
+
+// printRow is for figures of which less is better.
+func printRow(title string, r result) {
+	fmt.Printf("| %s | %s | %s | %s |\n", title, figures("%.1f", r.ours), figures("%.1f", r.theirs), r.ratio(0, false))
 }

@@ -19,10 +19,15 @@ var configMaps = kind{"ConfigMap", "configmaps", func(name string, _, turn int) 
 	return fmt.Appendf(nil, `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":%q,"labels":{"turn":"%09d"}},"data":{"a":%q}}`, name, turn, filler[:750])
 }}
 
-// nodes are there so that their pods are not collected.
-var nodes = kind{"Node", "nodes", func(_ string, number, _ int) []byte {
-	return fmt.Appendf(nil, `{"metadata":{"name":"node-%d"}}`, number%100)
-}}
+// addNodes makes those of the pods, which would be collected without.
+func (s *server) addNodes() {
+	c := s.connect()
+	defer c.Close()
+	for number := range 100 {
+		name := fmt.Sprint("node-", number)
+		c.call("PATCH", "/api/v1/nodes/"+name+"?fieldManager=bench", applied, fmt.Appendf(nil, `{"apiVersion":"v1","kind":"Node","metadata":{"name":%q}}`, name))
+	}
+}
 
 var filler = strings.Repeat("x", 28<<10)
 

@@ -20,11 +20,15 @@ type watching struct {
 }
 
 func (s *server) watchers(path string, count int) *watching {
+	return s.watchersOf(path+"?watch=true", count)
+}
+
+func (s *server) watchersOf(target string, count int) *watching {
 	w := &watching{}
 	for range count {
 		c := s.connect()
 		w.connections = append(w.connections, c)
-		body := c.open("GET", path+"?watch=true", plain, nil).Body
+		body := c.open("GET", target, plain, nil).Body
 		go func() {
 			buffer := make([]byte, 16<<10)
 			for length, err := body.Read(buffer); err == nil; length, err = body.Read(buffer) {
@@ -127,28 +131,22 @@ func (s *server) reaction() []float64 {
 
 func readers() {
 	fmt.Print("\n| | ours | Kubernetes | ratio |\n|---|---|---|---|\n")
-	row := func(title string, r result) {
-		figures := func(of []float64) string {
-			return joined(of, func(figure float64) string { return fmt.Sprintf("%.1f", figure) })
-		}
-		fmt.Printf("| %s | %s | %s | %s |\n", title, figures(r.ours), figures(r.theirs), r.ratio(0, false))
-	}
 	if title := "10,000 idle watchers, MiB"; wanted(title) {
 		// once: the next would take the same memory again
-		figures := each((*server).idleWatchers)
-		row(title, result{figures[servers[0]], figures[theirs()]})
+		added := each((*server).idleWatchers)
+		printRow(title, result{added[servers[0]], added[theirs()]})
 	}
 	if title := "a change told to 1,000 watchers, 500 a second: CPU, ms"; wanted(title) {
-		row(title, measure((*server).fanOut))
+		printRow(title, measure((*server).fanOut))
 	}
 	if title := "a Deployment has its ReplicaSet while 16 connections write, ms"; wanted(title) {
-		row(title, result{ours: measureOn(servers[:1], (*server).reaction).ours})
+		printRow(title, result{ours: measureOn(servers[:1], (*server).reaction).ours})
 	}
 	if wanted("list") {
 		k := pods(0, true)
 		paths := each(func(s *server) string { return s.namespace(k) })
 		for _, s := range servers {
-			s.fill(nodes, "/api/v1/nodes", 100)
+			s.addNodes()
 			s.fill(k, paths[s], 10_000)
 		}
 		for _, form := range [][3]string{
@@ -159,13 +157,7 @@ func readers() {
 			{"100 of them by label", "labelSelector=group%3D7", plain},
 			{"100 of them by node", "fieldSelector=spec.nodeName%3Dnode-7", plain},
 		} {
-			row("list "+form[0], measure(func(s *server) []float64 { return s.list(paths[s], form[1], form[2]) }))
+			printRow("list "+form[0], measure(func(s *server) []float64 { return s.list(paths[s], form[1], form[2]) }))
 		}
-	}
-	if title := "memory of the largest master with 100,000 Pods more, MiB"; wanted(title) {
-		s, k := servers[0], pods(0, false)
-		s.fill(k, s.namespace(k), 100_000)
-		_, largest := s.heapMiB()
-		row(title, result{ours: []float64{largest}})
 	}
 }
