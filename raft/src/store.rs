@@ -1,4 +1,4 @@
-//! The handle: propose, read, watch, and the state of the group. All methods may be called from any thread and any tokio runtime with timers.
+//! The handle: propose, read, watch, and the state of the group. All methods may be called from any thread and any tokio runtime.
 //!
 //! An `async fn` is compiled again in each crate that awaits it, with all that it calls. What leads deep into openraft returns a boxed future.
 
@@ -202,11 +202,8 @@ impl Store {
         }
         let (deadline, (answer, index)) = (clock::deadline(deadline), oneshot::channel());
         // from this thread: raft's is not woken by reads that come while a question is on its way
-        let asking = async {
-            self.inner.reads.send(ReadRequest { deadline, answer }).await.map_err(|_gone| StoreError::Closed)?;
-            index.await.map_err(|_gone| StoreError::Closed)?
-        };
-        let index = tokio::time::timeout_at(deadline.into(), asking).await.unwrap_or(Err(StoreError::OutcomeUnknown));
+        self.inner.reads.send(ReadRequest { deadline, answer }).await.map_err(|_gone| StoreError::Closed)?;
+        let index = index.await.map_err(|_gone| StoreError::Closed)?;
         match async { self.view_with(index?, deadline).await }.await {
             Err(StoreError::OutcomeUnknown) => Err(StoreError::Unavailable("no leader confirmed the read in time".into())),
             other => other,

@@ -20,10 +20,13 @@ use crate::planted;
 use crate::raft_types::LogId;
 use crate::records::VoteRecord;
 use crate::replication::leadership_check;
+use crate::runtime::clock;
 use crate::types::StoreError;
 
 /// After so long without an answer all voters are asked: a peer that is not busy answers sooner.
 const PROMPT: Duration = Duration::from_millis(1);
+/// So often a question without an answer is interrupted for the deadlines of callers, whose runtimes need have no timers.
+const DEADLINE_PAUSE: Duration = Duration::from_millis(20);
 
 /// A caller that wants to know the read index.
 pub(crate) struct ReadRequest {
@@ -36,17 +39,24 @@ pub(crate) struct ReadRequest {
 /// Answers read requests until the store closes. A request that arrives while a question is on its way takes part in the next one: the
 /// index must be one that was current after the request.
 pub(crate) async fn serve_reads(core: Arc<Core>, mut requests: mpsc::Receiver<ReadRequest>) {
-    let mut batch = Vec::new();
+    let (mut batch, mut next) = (Vec::<ReadRequest>::new(), Vec::new());
     loop {
-        let received = tokio::select! {
-            received = requests.recv_many(&mut batch, 4096) => received,
-            () = core.closing.cancelled() => 0,
-        };
-        if received == 0 {
+        batch.append(&mut next);
+        if batch.is_empty() && core.closing.run_until_cancelled(requests.recv_many(&mut batch, 4096)).await.unwrap_or(0) == 0 {
             return;
         }
-        let Some(deadline) = batch.iter().map(|request: &ReadRequest| request.deadline).max() else { continue };
-        let index = core.read_index(deadline).await;
+        let Some(deadline) = batch.iter().map(|request| request.deadline).max() else { continue };
+        let mut question = std::pin::pin!(core.read_index(deadline));
+        let index = loop {
+            if let Ok(index) = tokio::time::timeout(DEADLINE_PAUSE, &mut question).await {
+                break index;
+            }
+            next.extend(std::iter::from_fn(|| requests.try_recv().ok()));
+            let is_late = |request: &mut ReadRequest| request.deadline <= clock::now();
+            for request in batch.extract_if(.., is_late).chain(next.extract_if(.., is_late)) {
+                drop(request.answer.send(Err(StoreError::OutcomeUnknown)));
+            }
+        };
         for request in batch.drain(..) {
             // the caller may have given up
             drop(request.answer.send(index.clone()));

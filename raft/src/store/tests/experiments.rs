@@ -130,6 +130,23 @@ async fn a_lost_answer_holds_back_no_read_for_long() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_read_ends_at_its_own_deadline_beside_and_behind_a_patient_one() {
+    let cluster = Cluster::start(3).await;
+    let (leader, deaf) = (cluster.leader().await, cluster.follower().await);
+    let cut = Fault { peer: Some(deaf), direction: Some(Direction::Out), ..Fault::new(FaultKind::Drop, LONG) };
+    begin(cluster.store(leader), cut).await;
+    let store = cluster.store(deaf);
+    let hasty = async {
+        for _ in 0..2 {
+            assert!(matches!(store.linearizable_view(Duration::from_millis(50)).await, Err(StoreError::Unavailable(_))));
+        }
+        cluster.store(leader).end_faults("a test");
+    };
+    tokio::time::timeout(TIMEOUT, futures::future::join(store.linearizable_view(LONG), hasty)).await.unwrap().0.unwrap();
+    cluster.close_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn late_answers_delay_a_commit() {
     let cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
