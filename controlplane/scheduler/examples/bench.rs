@@ -1,5 +1,5 @@
 //! Pods a second of the scheduler's decisions, in four workloads of Kubernetes' `scheduler_perf`. Writes succeed at once, and are heard of as the
-//! cluster would tell them. Only the time in the core counts; it includes parsing the pods. `integration/benches/api/run` has the writes, too.
+//! cluster would tell them. Only the time in the core counts; it includes parsing the pods. `integration/benches/api/scheduler` has the writes, too.
 //!
 //! `cargo run --release -p trierarch-scheduler --example bench [NODES] [PODS] [basic|anti-affinity|spread|preemption]`
 
