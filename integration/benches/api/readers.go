@@ -15,6 +15,7 @@ import (
 
 // watching counts the events that some watchers get.
 type watching struct {
+	ended       atomic.Bool
 	connections []*connection
 	events      atomic.Int64
 }
@@ -30,6 +31,7 @@ func (s *server) watchersOf(target string, count int) *watching {
 		w.connections = append(w.connections, c)
 		body := c.open("GET", target, plain, nil).Body
 		go func() {
+			defer w.ended.Store(true)
 			buffer := make([]byte, 16<<10)
 			for length, err := body.Read(buffer); err == nil; length, err = body.Read(buffer) {
 				w.events.Add(int64(bytes.Count(buffer[:length], []byte("\n"))))

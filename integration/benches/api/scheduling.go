@@ -46,12 +46,18 @@ func (s *server) schedule(b batch) float64 {
 			`"image":"example.org/app:1","ports":[{"containerPort":80}],"resources":{"limits":{"cpu":%q,"memory":"500Mi"}}}]}}`, name, b.spec, b.cpu)
 	}}
 	path := s.namespace(k)
-	bound := s.watchersOf(path+"?watch=true&fieldSelector=spec.nodeName!%3D", 1)
-	defer bound.close()
+	target := path + "?watch=true&fieldSelector=spec.nodeName!%3D"
+	bound := s.watchersOf(target, 1)
+	defer func() { bound.close() }()
 	settle()
 	begin := time.Now()
 	s.fill(k, path, b.count)
 	for due := time.Tick(5 * time.Millisecond); bound.events.Load() < int64(b.count); <-due {
+		// a server may end a watch that falls behind; a new one begins with all that are bound
+		if bound.ended.Load() {
+			bound.close()
+			bound = s.watchersOf(target, 1)
+		}
 		if time.Since(begin) > 10*time.Minute {
 			log.Fatal(s.host, ": only ", bound.events.Load(), " pods were bound")
 		}
