@@ -11,7 +11,7 @@ use crate::cluster::PodId;
 use crate::filters::Refusal;
 use crate::nominations::Nominations;
 use crate::place::{Placement, Search};
-use crate::pod::{LabelSets, PodInfo};
+use crate::pod::PodInfo;
 use crate::preempt::preempt;
 use crate::queue::{Hope, Queue};
 use crate::snapshot::Nodes;
@@ -65,7 +65,6 @@ pub struct Core {
     nodes: Nodes,
     queue: Queue,
     search: Search,
-    label_sets: LabelSets,
     /// Placed here, not yet heard of from the cluster.
     assumed: HashMap<String, Arc<PodInfo>>,
     gates_to_tell: Vec<Arc<PodInfo>>,
@@ -84,7 +83,6 @@ impl Core {
             nodes: Nodes::default(),
             queue: Queue::default(),
             search: Search::default(),
-            label_sets: LabelSets::default(),
             assumed: HashMap::new(),
             gates_to_tell: Vec::new(),
             decisions: 0,
@@ -182,7 +180,7 @@ impl Core {
         self.claiming.remove(&id.uid);
         let (was_assumed, was_placed) = (self.assumed.remove(&id.uid).is_some(), self.nodes.is_placed(&id));
         if !was_placed || was_assumed || old.is_none_or(|old| counts_otherwise(old, pod)) {
-            self.nodes.place(&pod.pod().node, Arc::new(PodInfo::of(pod).into_placed(&mut self.label_sets)));
+            self.nodes.place(&pod.pod().node, Arc::new(PodInfo::of(pod).into_placed()));
         }
         if !was_placed || old.is_some_and(|old| old.labels != pod.labels) {
             self.queue.hope(Hope::PodCame, now);

@@ -1,7 +1,6 @@
 //! A pod as the scheduler needs it: parsed once, compact, shared.
 
-use std::collections::{BTreeMap, HashSet};
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -35,8 +34,7 @@ pub struct PodInfo {
     pub created: Option<Timestamp>,
     /// `status.nominatedNodeName`.
     pub nominated: Option<String>,
-    /// Shared by pods on nodes that have the same.
-    pub labels: Arc<BTreeMap<String, String>>,
+    pub labels: BTreeMap<String, String>,
     /// What it asks for.
     pub request: Resources,
     /// CPU millis and memory bytes it counts as in scores.
@@ -66,24 +64,6 @@ pub struct PodInfo {
     pub claims: Vec<String>,
     /// While it is being placed: what they demand. A node must meet one term of each.
     pub volume_terms: Vec<(Refusal, Vec<NodeTerm>)>,
-}
-
-/// The labels that pods have, each set once: a set takes as much memory as all else of a [`PodInfo`].
-#[derive(Default)]
-pub(crate) struct LabelSets(HashSet<Arc<BTreeMap<String, String>>>);
-
-impl LabelSets {
-    fn share(&mut self, labels: Arc<BTreeMap<String, String>>) -> Arc<BTreeMap<String, String>> {
-        if let Some(known) = self.0.get(&labels) {
-            return Arc::clone(known);
-        }
-        if self.0.len() == self.0.capacity() {
-            self.0.retain(|known| Arc::strong_count(known) > 1);
-            self.0.reserve(self.0.len());
-        }
-        self.0.insert(Arc::clone(&labels));
-        labels
-    }
 }
 
 /// A port on the host.
@@ -209,7 +189,7 @@ impl PodInfo {
             finished: matches!(value["status"]["phase"].as_str(), Some("Succeeded" | "Failed")),
             created: pod.creation_timestamp,
             nominated: filled(&value["status"]["nominatedNodeName"]),
-            labels: Arc::new(pod.labels.clone()),
+            labels: pod.labels.clone(),
             request,
             scored,
             ports: host_ports(spec),
@@ -240,15 +220,8 @@ impl PodInfo {
     }
 
     /// Without what only its own placing asks for: there is one for every pod of the cluster.
-    pub(crate) fn into_placed(self, known: &mut LabelSets) -> Self {
-        Self {
-            labels: known.share(self.labels),
-            images: Vec::new(),
-            node_preferred: Vec::new(),
-            tolerations: Vec::new(),
-            spread: Vec::new(),
-            ..self
-        }
+    pub(crate) fn into_placed(self) -> Self {
+        Self { images: Vec::new(), node_preferred: Vec::new(), tolerations: Vec::new(), spread: Vec::new(), ..self }
     }
 
     /// Whether it takes room on a node.
