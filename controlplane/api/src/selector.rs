@@ -562,6 +562,19 @@ mod tests {
     }
 
     #[test]
+    fn marks_rule_out_most_others_and_nothing_that_is_selected() {
+        let kind = std::sync::Arc::new(crate::Kind::namespaced("", "v1", "Pod", "pods", "pod"));
+        let object = |number: u32| json!({"metadata": {"labels": {"app": "web", "n": number.to_string()}}});
+        let objects: Vec<_> = (0..100).map(|number| crate::Object::from_value(kind.clone(), &object(number), 1).unwrap()).collect();
+        for text in ["", "n=7", "n==7,app=web", "n in (7)", "n in (7,8)", "n!=7", "n notin (7)", "n", "!x", "n>7"] {
+            let selector = LabelSelector::parse(text).unwrap();
+            assert!(objects.iter().all(|object| selector.marks().may_be_on(object) || !selector.matches(&object.labels)), "{text}");
+        }
+        let marks = LabelSelector::parse("n=7").unwrap().marks();
+        assert!(objects.iter().filter(|object| marks.may_be_on(object)).count() < 20);
+    }
+
+    #[test]
     fn selectors_match_as_written() {
         let object = labels(&[("app", "web"), ("tier", "front"), ("n", "7"), ("in", "x")]);
         for (text, expected) in [

@@ -146,3 +146,35 @@ fn cost(victims: &[Arc<PodInfo>]) -> [i64; 4] {
     let earliest = important.filter_map(|victim| victim.created).min().map_or(0, |time| -time.as_second());
     [highest, sum, i64::try_from(victims.len()).unwrap_or(i64::MAX), earliest]
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+    use serde_json::{Value, json};
+    use trierarch_api::{Kind, Object};
+
+    use super::*;
+
+    fn object(value: &Value) -> Object {
+        Object::from_value(Arc::new(Kind::namespaced("", "v1", "Pod", "pods", "pod")), value, 1).unwrap()
+    }
+
+    fn pod(number: usize, (priority, cpu): (i32, u32)) -> PodInfo {
+        let spec = json!({"priority": priority, "containers": [{"resources": {"requests": {"cpu": cpu.to_string()}}}]});
+        PodInfo::of(&object(&json!({"metadata": {"name": number.to_string(), "uid": number.to_string()}, "spec": spec})))
+    }
+
+    proptest! {
+        #[test]
+        fn counting_room_finds_the_victims_that_taking_pods_off_does(there in prop::collection::vec((0..4, 0..4_u32), 1..8), new in (0..5, 1..9_u32)) {
+            let (mut nodes, new) = (Nodes::default(), pod(99, new));
+            nodes.set_node(&object(&json!({"metadata": {"name": "n"}, "status": {"allocatable": {"cpu": "8", "pods": "6"}}})));
+            there.into_iter().enumerate().for_each(|(number, each)| nodes.place("n", Arc::new(pod(number, each))));
+            let row = &nodes.rows()[0];
+            if !fits(&new.request, &row.allocatable, &row.requested) {
+                let ids = |victims: Vec<Arc<PodInfo>>| victims.iter().map(|victim| victim.id.clone()).collect::<Vec<_>>();
+                prop_assert_eq!(victims_for_room(&new, row).map(ids), victims(&new, 0, &mut nodes).map(ids));
+            }
+        }
+    }
+}

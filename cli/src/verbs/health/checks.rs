@@ -160,4 +160,14 @@ mod tests {
         assert_eq!(judged("True", "True", "00:00:00"), "FAILED   x: full [2J");
         assert_eq!(judged("True", "False", "00:02:00"), "warning  x: its clock differs from this machine's by +120 s");
     }
+
+    #[test]
+    fn the_time_between_two_renewals_is_no_skew() {
+        let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+        let is_good = |duration: i64, age: i64| {
+            let lease = json!({"spec": {"renewTime": "1970-01-01T00:00:00Z", "leaseDurationSeconds": duration}});
+            matches!(node(&ready, &lease, Timestamp::from_second(age).unwrap()), Outcome::Good)
+        };
+        assert_eq!([is_good(120, 60), is_good(120, 61), is_good(4, 32), is_good(120, -31)], [true, false, false, false]);
+    }
 }
