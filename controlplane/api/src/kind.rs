@@ -201,6 +201,11 @@ impl Kind {
         self.scope == Scope::Namespaced
     }
 
+    /// Pods are so many that they have shortcuts of their own.
+    pub fn is_pods(&self) -> bool {
+        self.is(&GroupResource::new("", "pods"))
+    }
+
     /// Whether clients may do this.
     pub fn allows(&self, verb: Verb) -> bool {
         self.verbs.contains(&verb)

@@ -11,9 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use trierarch_api::selector::LabelMarks;
-use trierarch_api::{
-    ApiError, FieldSelector, GroupResource, IndexTerm, Kind, LabelSelector, Object, ObjectKey, Path, Problems, Snapshot as _,
-};
+use trierarch_api::{ApiError, FieldSelector, IndexTerm, Kind, LabelSelector, Object, ObjectKey, Path, Problems, Snapshot as _};
 use trierarch_raft::{Record, StoreError};
 
 use crate::call::{Admitted, Answer};
@@ -23,8 +21,6 @@ use crate::read;
 use crate::request::Options;
 use crate::table::Include;
 use crate::view::{StoreSnapshot, object_in, object_of, store_error};
-
-const PODS: GroupResource = GroupResource::new("", "pods");
 
 /// Which objects of a resource a client wants.
 #[derive(Clone, Debug, Default)]
@@ -73,7 +69,12 @@ impl Selection {
             || self.fields.matches(|field| match field {
                 "metadata.name" => Some(object.name.clone()),
                 "metadata.namespace" => Some(object.namespace.clone()),
-                other if object.kind.is(&PODS) && object.pod().field(other).is_some() => object.pod().field(other).map(str::to_owned),
+                other
+                    if object.kind.is_pods()
+                        && let Some(value) = object.pod().field(other) =>
+                {
+                    Some(value.to_owned())
+                }
                 other => match self.asked.as_ref().unwrap_or(&object.kind) {
                     row if row.custom.is_none() && row.stored_as.is_some() => {
                         row.field(&crate::pipeline::convert::converted(&object.kind, row, &object.value()), other)

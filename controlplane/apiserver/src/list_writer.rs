@@ -99,7 +99,7 @@ impl Writer {
             Form::Metadata => put_partial(object, out),
             Form::Table => {
                 out.put_slice(br#"{"cells":"#);
-                if kind.plural == "pods" && kind.group.is_empty() {
+                if kind.is_pods() {
                     put_json(&object.derived(|| pod::TableRow::of(&object.value_in_passing())).cells(now), out);
                 } else {
                     put_json(&kind.cells(&self.value(object), now), out);

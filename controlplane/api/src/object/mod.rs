@@ -179,7 +179,7 @@ impl Object {
         let texts = [metadata, spec, status].map(|member| member.map_or("", RawValue::get));
         let metadata: HotMetadata = metadata.map(|text| serde_json::from_str(text.get())).transpose()?.unwrap_or_default();
         let labels = metadata.labels.unwrap_or_default();
-        let pod = (kind.plural == "pods" && kind.group.is_empty()).then(|| Box::new(PodOutline::read(texts[1], texts[2])));
+        let pod = kind.is_pods().then(|| Box::new(PodOutline::read(texts[1], texts[2])));
         let members = texts.map(|text| place_in(&stored, text));
         Ok(Self {
             kind,
