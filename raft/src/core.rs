@@ -21,7 +21,7 @@ use crate::log::LogHandle;
 use crate::network::callers::Callers;
 use crate::network::client::{CallError, Peers};
 use crate::network::messages::{Request, Response};
-use crate::raft_types::{Metrics, Payload};
+use crate::raft_types::Metrics;
 use crate::records;
 use crate::records::Doubt;
 use crate::runtime::clock;
@@ -102,9 +102,11 @@ impl Core {
         self.config.environment.faults()
     }
 
-    /// A copy of raft's metrics.
+    /// A copy of raft's metrics, with the answers to repeated heartbeats.
     pub(crate) fn metrics(&self) -> Metrics {
-        self.raft().metrics().borrow_watched().clone()
+        let mut metrics = self.raft().metrics().borrow_watched().clone();
+        self.peers.repeats.lock().add_to(&mut metrics);
+        metrics
     }
 
     /// The index of the last entry in the view.
@@ -244,7 +246,7 @@ impl Core {
             return Response::Failed(error.to_string());
         }
         let command = if fresh { self.freshen(command, after_index) } else { command };
-        match self.raft().client_write(Payload(command)).await {
+        match self.write(command).await {
             Ok(written) => Response::Proposed { index: written.log_id.index(), outcome: written.data },
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => Response::NotLeader { maybe_proposed: false },
             Err(RaftError::APIError(ClientWriteError::LogEntryDiscarded(_))) => Response::NotLeader { maybe_proposed: true },

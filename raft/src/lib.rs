@@ -24,6 +24,7 @@ mod core;
 mod damage;
 mod db_headers;
 mod format;
+mod idle_memory;
 mod keys;
 mod open;
 mod raft_types;

@@ -15,6 +15,7 @@ use crate::disk_space;
 use crate::election::idle_heartbeat::Activity;
 use crate::election::log_trust::VotingRight;
 use crate::election::{leader_exit, leadership, log_recovery, quorum, tick};
+use crate::idle_memory;
 use crate::log::{LogStore, log_size};
 use crate::network::acquaintances::{Acquaintances, Introduction};
 use crate::network::client::{ClientFactory, Peers};
@@ -163,6 +164,7 @@ async fn open_member(mut config: StoreConfig) -> Result<Opened, OpenError> {
     tokio::spawn(addresses::keep(Arc::clone(&core)));
     tokio::spawn(log_size::bound_log(Arc::clone(&core)));
     tokio::spawn(history_compaction::bound_history(Arc::clone(&core)));
+    tokio::spawn(idle_memory::give_back(Arc::clone(&core)));
     tokio::spawn(disk_space::watch_disk(Arc::clone(&core)));
     tokio::spawn(quorum::watch_quorum(Arc::clone(&core), no_quorum));
     Ok(Opened { core, peer_address, databases_closed: vec![log_closed, state_closed] })

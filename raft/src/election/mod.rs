@@ -3,10 +3,12 @@
 pub(crate) mod idle_heartbeat;
 pub(crate) mod leader_exit;
 pub(crate) mod leadership;
+pub(crate) mod lease;
 pub(crate) mod log_recovery;
 pub(crate) mod log_trust;
 pub(crate) mod majority;
 pub(crate) mod quorum;
+pub(crate) mod repeats;
 pub(crate) mod successor;
 pub(crate) mod tick;
 pub(crate) mod vote_refusal;

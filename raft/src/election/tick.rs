@@ -81,9 +81,8 @@ pub(crate) async fn keep_time(core: Arc<Core>) {
         };
         let (act, pause) = step(leader == Some(core.config.node_id), silence, late, pace);
         core.let_tick(act == Act::Tick);
-        if act == Act::Beat && !core.faults().is_paused() {
-            // between two cores of raft nobody leads
-            drop(core.raft().trigger().heartbeat().await);
+        if act == Act::Beat && !core.faults().is_paused() && !(activity == Activity::Quiet && core.repeat_heartbeat()) {
+            core.beat_through_raft().await;
         }
         let begun = clock::now();
         tokio::select! {

@@ -114,6 +114,13 @@ impl LogHandle {
         self.inner.upgrade()?.tail.lock().last.map(LogIdRecord::from)
     }
 
+    /// Keeps the entries up to this one, which was applied, on the disk alone.
+    pub(crate) fn forget_upto(&self, index: u64) {
+        if let Some(inner) = self.inner.upgrade() {
+            inner.tail.lock().forget_upto(index);
+        }
+    }
+
     /// The vote, as it is on disk.
     pub(crate) fn vote(&self) -> Option<VoteRecord> {
         self.inner.upgrade()?.tail.lock().vote.as_ref().map(VoteRecord::from)

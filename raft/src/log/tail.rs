@@ -49,6 +49,14 @@ impl Tail {
         self.drop_oldest();
     }
 
+    /// Keeps the entries up to this one, which was applied, on the disk alone.
+    pub(super) fn forget_upto(&mut self, index: u64) {
+        while self.entries.front().is_some_and(|first| first.index() <= index) {
+            self.drop_first();
+        }
+        self.entries.shrink_to(2 * self.entries.len());
+    }
+
     /// Drops what comes after `last`.
     pub(super) fn truncate(&mut self, last: Option<LogId>) {
         let from = last.map_or(0, |last| last.index() + 1);

@@ -25,6 +25,7 @@ use super::pace::unhurried;
 use super::window::{self, Window};
 use crate::command::NodeId;
 use crate::config::PeerTls;
+use crate::election::repeats::Repeats;
 use crate::election::vote_refusal;
 use crate::events::Event;
 use crate::log::log_purge::Holds;
@@ -67,6 +68,8 @@ pub(crate) struct Peers {
     kept: parking_lot::Mutex<HashMap<(NodeId, Purpose), Weak<Link>>>,
     /// What followers know from this member as their leader.
     pub(crate) announced: parking_lot::Mutex<Announced>,
+    /// The heartbeats that an idle leader may send again.
+    pub(crate) repeats: parking_lot::Mutex<Repeats>,
     /// Which followers may have to wait for entries.
     pub(crate) quorum_first: parking_lot::Mutex<QuorumFirst>,
     /// Those that were the first to confirm that this member leads.
@@ -101,6 +104,7 @@ impl Peers {
             moved: parking_lot::Mutex::default(),
             kept: parking_lot::Mutex::default(),
             announced: parking_lot::Mutex::default(),
+            repeats: parking_lot::Mutex::default(),
             quorum_first: parking_lot::Mutex::default(),
             prompt: parking_lot::Mutex::default(),
         }
@@ -267,7 +271,11 @@ impl PeerClient {
     /// Sends a heartbeat. Raft does not wait for the answer for longer than to the next one, and no timer but its own is needed for that.
     async fn beat(&mut self, append: Append, time_limit: Duration) -> Result<Response, RpcError> {
         let link = self.link(time_limit).await?;
-        link.start(&Request::AppendOne(append)).await.map_err(|_closed| connection_ended())
+        let answer = link.start(&Request::AppendOne(append.clone())).await.map_err(|_closed| connection_ended())?;
+        if matches!(answer, Response::Appended(_)) {
+            self.peers.repeats.lock().begin(self.target, append);
+        }
+        Ok(answer)
     }
 
     fn timed_out(&self, action: RPCTypes, timeout: Duration) -> Timeout<TypeConfig> {

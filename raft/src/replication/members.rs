@@ -70,8 +70,11 @@ impl Core {
             return Response::Refused(reason);
         }
         let known = self.metrics().membership_config.get_node(&member.id).cloned();
+        if known.as_ref() == Some(&info) {
+            return Response::Done;
+        }
+        self.renew_lease().await;
         let changed = match known {
-            Some(known) if known == info => return Response::Done,
             Some(_) => {
                 let changes = ChangeMembers::SetNodes(BTreeMap::from([(member.id, info)]));
                 self.raft().change_membership(changes, true).await
@@ -88,6 +91,7 @@ impl Core {
         if membership.get_node(&id).is_none() {
             return Response::Done;
         }
+        self.renew_lease().await;
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         if voters.contains(&id) {
             if let Err(reason) = self.keeps_quorum_without(&voters, id).await {
@@ -112,6 +116,7 @@ impl Core {
         let mut metrics = self.raft_core.watch_metrics();
         let asked = clock::now();
         let deadline = clock::deadline(LIVING);
+        self.beat_through_raft().await;
         loop {
             let living = metrics.look(|metrics| living(metrics, clock::since(asked)));
             let Some(reason) = loses_quorum(self.config.node_id, voters, &living, id) else { return Ok(()) };
@@ -144,6 +149,8 @@ impl Core {
         if self.raft().trigger().transfer_leader(to).await.is_err() {
             return Response::NotLeader { maybe_proposed: true };
         }
+        // raft falls silent now, so that the others elect somebody if the one that was asked does not take over
+        self.peers.repeats.lock().stop();
         let mut leadership = self.leadership.clone();
         let moved = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != own_id));
         match tokio::time::timeout(TRANSFER_TIMEOUT, moved).await {
@@ -194,6 +201,7 @@ impl Core {
                 (ChangeMembers::AddVoterIds(BTreeSet::new()), false)
             }
         };
+        self.renew_lease().await;
         match self.raft().change_membership(changes, keeps_learning).await {
             Ok(_) => tracing::info!(?step, "Changed who votes"),
             // a change is under way, or leadership is: look again at the next news

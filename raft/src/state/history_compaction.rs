@@ -10,7 +10,6 @@ use tokio::task::JoinSet;
 
 use crate::command::{Command, Revision};
 use crate::core::Core;
-use crate::raft_types::Payload;
 use crate::records;
 use crate::runtime::clock;
 use crate::state::db::ToForget;
@@ -71,8 +70,8 @@ async fn forget(core: &Arc<Core>) -> bool {
         };
         on_the_way.begin(&found);
         slices += 1;
-        let (raft, command) = (core.raft(), records::encode(&Command::Compact { upto: found.upto }));
-        commands.spawn(async move { raft.client_write(Payload(command.into())).await.map(|_applied| found.bytes) });
+        let (writer, command) = (Arc::clone(core), records::encode(&Command::Compact { upto: found.upto }));
+        commands.spawn(async move { writer.write(command.into()).await.map(|_applied| found.bytes) });
         if !found.more {
             break;
         }

@@ -202,6 +202,15 @@ impl Hub {
         living.iter().for_each(|route| route.notify.notify_waiters());
     }
 
+    /// Takes the changes up to `revision` out of the rings.
+    pub(crate) fn forget_upto(&self, revision: Revision) {
+        let routes: Vec<Arc<Route>> = self.routes.read().values().filter_map(Weak::upgrade).collect();
+        for route in routes {
+            let forgotten = route.ring.lock().take_upto(revision);
+            drop(forgotten);
+        }
+    }
+
     /// Lets all watchers look where they are.
     pub(crate) fn wake_all(&self) {
         self.routes.read().values().filter_map(Weak::upgrade).for_each(|route| route.notify.notify_waiters());
@@ -247,6 +256,15 @@ impl Route {
 }
 
 impl Ring {
+    fn take_upto(&mut self, revision: Revision) -> Vec<Arc<Event>> {
+        let count = self.events.partition_point(|event| event.revision <= revision);
+        let taken: Vec<Arc<Event>> = self.events.drain(..count).collect();
+        self.bytes -= taken.iter().map(|event| event.record.value.len()).sum::<usize>();
+        self.floor = taken.last().map_or(self.floor, |last| last.revision);
+        self.events.shrink_to(2 * self.events.len());
+        taken
+    }
+
     fn push(&mut self, event: Arc<Event>, bytes_max: usize) {
         self.bytes += event.record.value.len();
         let last = event.revision;

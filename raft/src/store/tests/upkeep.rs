@@ -1,5 +1,8 @@
 //! What members do by themselves: the log stays small, and a clock that is not needed rests.
 
+use openraft::Instant as _;
+use openraft::async_runtime::WatchReceiver as _;
+
 use super::*;
 use crate::events::Event as Happened;
 use crate::experiment::FaultKind;
@@ -177,5 +180,45 @@ async fn a_new_member_needs_one_snapshot_however_much_is_written_meanwhile() {
     assert_eq!(snapshots.len(), 1, "it got one snapshot after the other: {snapshots:?}");
     cluster.store(1).end_faults("a test");
     cluster.until_equal().await;
+    cluster.close_all().await;
+}
+
+#[tokio::test]
+async fn an_idle_leader_repeats_its_heartbeats_and_takes_a_write_without_waiting_for_the_next() {
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.store(cluster.leader().await);
+    let (core, term) = (leader.core(), leader.status().term);
+    let by_raft = || core.raft().metrics().borrow_watched().last_quorum_acked.map(|sent| sent.elapsed());
+    until("raft has not spoken for three heartbeats", || by_raft().filter(|silence| *silence > Duration::from_millis(1500))).await;
+    assert!(crate::election::quorum::silence(core, &core.metrics()) < by_raft().unwrap() - Duration::from_millis(400));
+    assert_eq!((leader.answering().len(), leader.status().term), (3, term));
+    // one attempt: without the lease it is refused
+    let command = crate::command::Command::new(put("k", "v"), Durability::Disk, core.applied_index(), 0);
+    let answer = core.propose_as_leader(crate::records::encode(&command).into(), core.applied_index(), true).await;
+    assert!(matches!(answer, crate::network::messages::Response::Proposed { .. }), "{answer:?}");
+    cluster.close_all().await;
+}
+
+#[tokio::test]
+async fn what_is_old_leaves_memory_and_reaches_those_who_were_behind_from_the_disk() {
+    use crate::idle_memory::{Mark, look};
+    let mut cluster = Cluster::start(3).await;
+    let (store, away) = (cluster.store(cluster.leader().await).clone(), cluster.follower().await);
+    cluster.close(away).await;
+    let (mut prompt, mut behind) = (store.watch(b"g/things/", 0).await.unwrap(), store.watch(b"g/things/", 0).await.unwrap());
+    let (mut mark, mut events, mut written) = (Mark::default(), Vec::new(), Vec::new());
+    for value in ["old", "new"] {
+        written.push(revision(store.txn(put("g/things/a", value), TIMEOUT).await.unwrap()));
+        events.extend(prompt.next().await.unwrap().iter().map(Arc::downgrade));
+        mark = look(store.core(), mark).await;
+    }
+    assert_eq!(Vec::from_iter(events.iter().map(|event| event.strong_count() > 0)), [false, true]);
+    let mut seen = Vec::new();
+    while seen.len() < written.len() {
+        seen.extend(behind.next().await.unwrap().iter().map(|event| event.revision));
+    }
+    assert_eq!(seen, written);
+    cluster.open(away).await;
+    until("the follower has both", || (cluster.store(away).view().revision() == written[1]).then_some(())).await;
     cluster.close_all().await;
 }

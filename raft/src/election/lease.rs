@@ -1,0 +1,50 @@
+//! Raft takes no entry from a leader whose lease has ended, and an idle leader's heartbeats are too far apart to keep it. So whoever has
+//! an entry has it renewed, instead of waiting for the next heartbeat.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use openraft::Instant as _;
+use openraft::errors::{ClientWriteError, ForwardReason, RaftError};
+use openraft::raft::ClientWriteResponse;
+
+use crate::core::Core;
+use crate::raft_types::{Metrics, Payload, TypeConfig};
+use crate::runtime::clock;
+
+type Written = Result<ClientWriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
+
+impl Core {
+    /// Has raft append a command, and waits until it is applied.
+    pub(crate) async fn write(&self, command: Bytes) -> Written {
+        match self.raft().client_write(Payload(command.clone())).await {
+            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(forward))) if forward.reason == ForwardReason::LeaseExpired => {
+                self.renew_lease().await;
+                self.raft().client_write(Payload(command)).await
+            }
+            written => written,
+        }
+    }
+
+    /// Returns when a majority has answered a new heartbeat of raft's, or should have.
+    pub(crate) async fn renew_lease(&self) {
+        let (mut metrics, asked) = (self.raft_core.watch_metrics(), clock::now());
+        let is_settled = |metrics: &Metrics| {
+            metrics.current_leader != Some(self.config.node_id)
+                || metrics.membership_config.membership().voter_ids().eq([self.config.node_id])
+                || metrics.last_quorum_acked.is_some_and(|sent| sent.elapsed() <= clock::since(asked))
+        };
+        let renewing = async {
+            self.beat_through_raft().await;
+            while !metrics.look(is_settled) && metrics.changed().await {}
+        };
+        let _raft_refuses_again = tokio::time::timeout(Duration::from_millis(self.raft_core.timers().heartbeat_ms), renewing).await;
+    }
+
+    /// Has raft send heartbeats, and hear the answers.
+    pub(crate) async fn beat_through_raft(&self) {
+        self.peers.repeats.lock().stop();
+        // between two cores of raft nobody leads
+        drop(self.raft().trigger().heartbeat().await);
+    }
+}

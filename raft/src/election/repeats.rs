@@ -1,0 +1,169 @@
+//! An idle leader sends raft's last heartbeat again by itself. Raft's core and its tasks are a third of what a heartbeat costs, and have nothing
+//! new to say. To a follower a repeat is a message that came late, which raft is safe against.
+//!
+//! Whatever is not as before is raft's matter: a peer that is silent or disagrees, a new term, a new member. And a core that has stopped
+//! beating, for whatever reason, is covered for no longer than [`REPEATS_MAX`] heartbeats.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::type_config::TypeConfigExt as _;
+use openraft::type_config::alias::InstantOf;
+use tokio::sync::oneshot;
+
+use crate::command::NodeId;
+use crate::core::Core;
+use crate::election::majority::is_majority;
+use crate::network::messages::{Append, Request, Response};
+use crate::raft_types::{Metrics, TypeConfig};
+use crate::records::VoteRecord;
+
+const REPEATS_MAX: u32 = 9;
+
+type Instant = InstantOf<TypeConfig>;
+
+/// The last heartbeat that each peer has agreed to.
+#[derive(Default)]
+pub(crate) struct Repeats(BTreeMap<NodeId, Repeat>);
+
+struct Repeat {
+    heartbeat: Append,
+    left: u32,
+    /// When the last repeat was sent that the peer agreed to.
+    agreed: Option<Instant>,
+    /// When the one on its way was sent. Its answer wakes nobody, and is read when somebody wants to know.
+    open: Option<(Instant, oneshot::Receiver<Response>)>,
+}
+
+impl Repeat {
+    fn read_answer(&mut self) {
+        let Some((sent, answer)) = &mut self.open else { return };
+        match answer.try_recv() {
+            Ok(Response::Appended(_)) => (self.agreed, self.open) = (Some(*sent), None),
+            Ok(_) | Err(oneshot::error::TryRecvError::Closed) => (self.left, self.open) = (0, None),
+            Err(oneshot::error::TryRecvError::Empty) => {}
+        }
+    }
+}
+
+impl Repeats {
+    /// `peer` has agreed to this heartbeat of raft's.
+    pub(crate) fn begin(&mut self, peer: NodeId, heartbeat: Append) {
+        self.0.insert(peer, Repeat { heartbeat, left: REPEATS_MAX, agreed: None, open: None });
+    }
+
+    /// Nothing is repeated until raft has been answered again.
+    pub(crate) fn stop(&mut self) {
+        self.0.values_mut().for_each(|repeat| repeat.left = 0);
+    }
+
+    /// Whether all `peers` have agreed to the last heartbeat of the leader with this vote, and may have it again.
+    fn may_repeat(&mut self, vote: VoteRecord, peers: &[NodeId]) -> bool {
+        self.0.retain(|id, repeat| peers.contains(id) && repeat.heartbeat.vote == vote);
+        self.0.values_mut().for_each(Repeat::read_answer);
+        self.0.len() == peers.len() && self.0.values().all(|repeat| repeat.left > 0 && repeat.open.is_none())
+    }
+
+    fn repeat(&mut self, peer: NodeId, now: Instant, send: impl FnOnce(&Request) -> oneshot::Receiver<Response>) {
+        if let Some(repeat) = self.0.get_mut(&peer) {
+            repeat.left = repeat.left.saturating_sub(1);
+            repeat.open = Some((now, send(&Request::AppendOne(repeat.heartbeat.clone()))));
+        }
+    }
+
+    /// Adds to a leader's metrics who has agreed to repeats, of which raft knows nothing.
+    pub(crate) fn add_to(&mut self, metrics: &mut Metrics) {
+        let vote = VoteRecord::from(&metrics.vote);
+        let Some(heard) = &mut metrics.heartbeat else { return };
+        for (id, repeat) in self.0.iter_mut().filter(|(_, repeat)| repeat.heartbeat.vote == vote) {
+            repeat.read_answer();
+            heard.entry(*id).and_modify(|sent| *sent = (*sent).max(repeat.agreed.map(Into::into)));
+        }
+        let heard = heard.iter().filter_map(|(id, sent)| Some((*id, (*sent)?))).collect();
+        let by_majority = last_of_majority(metrics.id, metrics.membership_config.membership().get_joint_config(), &heard);
+        metrics.last_quorum_acked = metrics.last_quorum_acked.max(by_majority);
+    }
+}
+
+/// The latest of the times since which a majority has been heard, the leader itself included.
+fn last_of_majority<T: Copy + Ord>(own: NodeId, sets: &[BTreeSet<NodeId>], heard: &BTreeMap<NodeId, T>) -> Option<T> {
+    heard.values().filter(|since| is_majority(sets, |id| id == own || heard.get(&id) >= Some(since))).max().copied()
+}
+
+impl Core {
+    /// Repeats the last heartbeat to all peers; `false`, and to none, if raft has to send one.
+    pub(crate) fn repeat_heartbeat(&self) -> bool {
+        let (vote, peers) = {
+            let metrics = self.raft().metrics();
+            let metrics = metrics.borrow_watched();
+            let Some(members) = metrics.heartbeat.as_ref().filter(|_| metrics.running_state.is_ok()) else { return false };
+            (VoteRecord::from(&metrics.vote), Vec::from_iter(members.keys().copied().filter(|id| *id != self.config.node_id)))
+        };
+        let links: Option<Vec<_>> = peers.iter().map(|id| self.peers.prompt_link(*id)).collect();
+        let mut repeats = self.peers.repeats.lock();
+        let Some(links) = links.filter(|_| repeats.may_repeat(vote, &peers)) else { return false };
+        for (id, link) in peers.into_iter().zip(links) {
+            repeats.repeat(id, TypeConfig::now(), |request| link.start(request));
+        }
+        true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replication::leadership_check::question;
+
+    const VOTE: VoteRecord = VoteRecord { term: 3, voted_for: 1, committed: true };
+
+    fn begun() -> Repeats {
+        let mut repeats = Repeats::default();
+        repeats.begin(2, question(VOTE));
+        repeats
+    }
+
+    fn repeated(repeats: &mut Repeats) -> oneshot::Sender<Response> {
+        let (answer, answered) = oneshot::channel();
+        repeats.repeat(2, TypeConfig::now(), |_| answered);
+        answer
+    }
+
+    #[test]
+    fn a_heartbeat_is_repeated_only_so_often_and_each_time_after_the_answer() {
+        let mut repeats = begun();
+        for _ in 0..REPEATS_MAX {
+            assert!(repeats.may_repeat(VOTE, &[2]));
+            let answer = repeated(&mut repeats);
+            assert!(!repeats.may_repeat(VOTE, &[2]));
+            answer.send(Response::Appended(None)).unwrap();
+        }
+        assert!(!repeats.may_repeat(VOTE, &[2]));
+    }
+
+    #[test]
+    fn whatever_has_changed_is_left_to_raft() {
+        let check = |what: &str, change: fn(&mut Repeats)| {
+            let mut repeats = begun();
+            change(&mut repeats);
+            assert!(!repeats.may_repeat(VOTE, &[2]), "{what}");
+            assert_eq!(repeats.0[&2].agreed, None, "{what}");
+        };
+        check("a later vote", |repeats| repeated(repeats).send(Response::HigherVote(VoteRecord { term: 4, ..VOTE })).unwrap());
+        check("a lost connection", |repeats| drop(repeated(repeats)));
+        check("a hand-over", Repeats::stop);
+        assert!(!begun().may_repeat(VoteRecord { term: 5, ..VOTE }, &[2]));
+        assert!(!begun().may_repeat(VOTE, &[2, 3]));
+    }
+
+    #[test]
+    fn a_majority_was_heard_when_its_last_member_was() {
+        let check = |sets: &[&[NodeId]], heard: &[(NodeId, u32)], expected| {
+            let sets: Vec<BTreeSet<NodeId>> = sets.iter().map(|voters| voters.iter().copied().collect()).collect();
+            assert_eq!(last_of_majority(1, &sets, &heard.iter().copied().collect()), expected, "{heard:?}");
+        };
+        check(&[&[1, 2, 3]], &[], None);
+        check(&[&[1, 2, 3]], &[(1, 9), (2, 5), (3, 7), (4, 8)], Some(7));
+        check(&[&[1, 2, 3, 4, 5]], &[(2, 5), (3, 7), (4, 1)], Some(5));
+        check(&[&[1, 2, 3], &[2, 3, 4]], &[(2, 5), (3, 7)], Some(5));
+    }
+}

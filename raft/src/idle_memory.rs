@@ -1,0 +1,81 @@
+//! What is kept in memory for those who are a moment behind goes when it is old: events for watchers, entries for followers, rows for the next
+//! flush. All are bounded by size too, but would stay at those bounds after a load, and reach them in days of Leases.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use crate::core::Core;
+use crate::runtime::timer::Timer;
+use crate::state::shared::Applied;
+
+/// Events and entries stay for one or two of these.
+const PERIOD: Duration = Duration::from_secs(20);
+/// Fewer bytes are not worth a file.
+const FLUSH_BYTES_MIN: u64 = 1 << 20;
+/// While more comes in a period, flushes are left to RocksDB, which makes fewer and larger files.
+const QUIET_BYTES_MAX: u64 = 256 << 10;
+
+/// How far the member was at the last look.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Mark {
+    applied: Applied,
+    appended_bytes: u64,
+    /// How many had been appended at the last flush from here.
+    flushed_bytes: u64,
+}
+
+impl Mark {
+    fn is_time_to_flush(self, appended_bytes: u64) -> bool {
+        appended_bytes - self.flushed_bytes >= FLUSH_BYTES_MIN && appended_bytes - self.appended_bytes <= QUIET_BYTES_MAX
+    }
+}
+
+/// Looks once a period while anything is written, until the store closes.
+pub(crate) async fn give_back(core: Arc<Core>) {
+    let looks = async {
+        let (timer, mut applied, mut mark) = (Timer::new(&core.config.environment), core.shared.applied(), Mark::default());
+        loop {
+            timer.after(PERIOD).await;
+            let before = mark;
+            mark = look(&core, before).await;
+            if mark == before {
+                let _the_sender_outlives_this = applied.wait_for(|applied| *applied != mark.applied).await.is_ok();
+            }
+        }
+    };
+    core.closing.run_until_cancelled(looks).await;
+}
+
+/// Lets go of what was there at the look before.
+pub(crate) async fn look(core: &Arc<Core>, before: Mark) -> Mark {
+    let applied = *core.shared.applied().borrow();
+    let mut mark = Mark { applied, appended_bytes: core.appended_bytes.load(Ordering::Relaxed), ..before };
+    core.shared.hub().forget_upto(before.applied.revision);
+    core.log.forget_upto(before.applied.index);
+    if before.is_time_to_flush(mark.appended_bytes) && core.disk_full.lock().is_none() {
+        mark.flushed_bytes = mark.appended_bytes;
+        let shared = Arc::clone(&core.shared);
+        if let Err(error) = core.config.environment.blocking(move || shared.db()?.flush()).await.flatten() {
+            tracing::debug!(%error, "Could not flush the state of a quiet member");
+        }
+    }
+    mark
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn much_is_flushed_once_little_follows() {
+        let check = |flushed_kib: u64, before_kib: u64, now_kib: u64, expected| {
+            let before = Mark { appended_bytes: before_kib << 10, flushed_bytes: flushed_kib << 10, ..Mark::default() };
+            assert_eq!(before.is_time_to_flush(now_kib << 10), expected, "{before:?}, now {now_kib} KiB");
+        };
+        check(0, 0, 9000, false);
+        check(0, 9000, 9002, true);
+        check(9002, 9002, 9004, false);
+        check(9002, 10_025, 10_027, true);
+    }
+}
