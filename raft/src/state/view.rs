@@ -63,8 +63,13 @@ impl View {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
         };
-        let records = self.records.range::<(Bound<&[u8]>, Bound<&[u8]>), [u8]>((start, Bound::Unbounded));
-        Box::new(records.take_while(move |(key, _)| key.starts_with(prefix)).map(|(_, record)| record))
+        let upto = |end| self.records.range::<(Bound<&[u8]>, Bound<&[u8]>), [u8]>((start, end));
+        if !upto(Bound::Unbounded).next().is_some_and(|(key, _)| key.starts_with(prefix)) {
+            return Box::new(std::iter::empty());
+        }
+        // the end is found once: a look at each key would be a miss of the cache
+        let end = end_of(prefix);
+        Box::new(upto(end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)).map(|(_, record)| record))
     }
 
     /// How many keys start with `prefix`.
@@ -109,8 +114,43 @@ impl View {
     }
 }
 
+/// The first key behind all that start with `prefix`, if there can be one.
+fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
+    let (last, before) = prefix.get(..=prefix.iter().rposition(|byte| *byte < u8::MAX)?)?.split_last()?;
+    Some([before, &[last + 1]].concat())
+}
+
 impl fmt::Debug for View {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("View").field("revision", &self.revision).field("records", &self.records.len()).finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn key(length_max: usize) -> impl Strategy<Value = Vec<u8>> {
+        prop::collection::vec(prop::sample::select(vec![0, 1, 254, 255]), 0..=length_max)
+    }
+
+    proptest! {
+        #[test]
+        fn a_range_is_the_keys_with_the_prefix_after_the_position(
+            keys in prop::collection::btree_set(key(5), 0..200),
+            prefix in key(3),
+            after in prop::option::of(key(4)),
+        ) {
+            let mut view = View::default();
+            for key in keys.iter().cloned().map(Key::from) {
+                let (value, terms, parsed) = Default::default();
+                view.insert(Arc::new(Record { key, value, split: 0, terms, revision: 1, create_revision: 1, parsed }));
+            }
+            let expected = keys.iter().filter(|key| key.starts_with(&prefix) && after.as_ref().is_none_or(|after| *key > after));
+            let found = view.range(&prefix, after.as_deref()).map(|record| record.key.to_vec());
+            prop_assert_eq!(Vec::from_iter(found), Vec::from_iter(expected.cloned()));
+        }
     }
 }
