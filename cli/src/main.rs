@@ -237,9 +237,23 @@ fn release_code_after_start() {
     });
 }
 
+/// RocksDB allocates from the C library, which would keep what a load needed.
+fn trim_heap_of_rocksdb() {
+    const PAUSE: std::time::Duration = std::time::Duration::from_secs(20);
+    let _it_only_saves_memory = std::thread::Builder::new().name("trim".to_owned()).spawn(|| {
+        loop {
+            std::thread::park_timeout(PAUSE);
+            trierarch_runtime::sys::trim_c_heap();
+        }
+    });
+}
+
 fn run(verb: Verb) -> anyhow::Result<()> {
     if matches!(verb, Verb::Server(_) | Verb::Agent(_) | Verb::Supervise(_)) {
         release_code_after_start();
+    }
+    if matches!(verb, Verb::Server(_)) {
+        trim_heap_of_rocksdb();
     }
     match verb {
         Verb::Up(args) => verbs::up::run(&args),

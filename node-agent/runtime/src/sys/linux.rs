@@ -56,6 +56,15 @@ pub fn unmap_program() -> Result<()> {
     Ok(())
 }
 
+/// Gives the kernel the free pages of the C library's heaps, which by themselves shrink only at their ends. `Spec:` malloc_trim(3).
+pub fn trim_c_heap() {
+    #[cfg(target_env = "gnu")]
+    // SAFETY: it takes no pointer, locks each heap, and touches only what was freed.
+    unsafe {
+        libc::malloc_trim(0);
+    }
+}
+
 /// `Spec:` proc_pid_smaps(5). What the loader has relocated is read-only too, but has pages of its own, in memory or in swap.
 fn unchanged_mappings(smaps: &str, file: &str) -> Vec<(usize, usize)> {
     let unchanged = |mapping: &str| {
