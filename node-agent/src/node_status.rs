@@ -47,7 +47,22 @@ pub struct Machine {
 }
 
 pub fn read_machine(data_dir: &std::path::Path) -> Machine {
-    let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default().trim().to_owned();
+    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let os = text("/etc/os-release");
+    let os_image = os.lines().find_map(|l| l.strip_prefix("PRETTY_NAME=")).unwrap_or("Linux").trim_matches('"').to_owned();
+    Machine {
+        cpu_millis: i64::try_from(cpus).unwrap_or(1) * 1000,
+        machine_id: text("/etc/machine-id"),
+        system_uuid: text("/sys/class/dmi/id/product_uuid"),
+        boot_id: text("/proc/sys/kernel/random/boot_id"),
+        kernel: text("/proc/sys/kernel/osrelease"),
+        os_image,
+        ..read_room(data_dir)
+    }
+}
+
+/// Only memory and disk, which is all that [`health`] needs: the rest takes twenty files, and hardly changes.
+pub(crate) fn read_room(data_dir: &std::path::Path) -> Machine {
     let meminfo = text("/proc/meminfo");
     let kib = |name: &str| -> i64 {
         meminfo
@@ -57,23 +72,19 @@ pub fn read_machine(data_dir: &std::path::Path) -> Machine {
             .unwrap_or(0)
             * 1024
     };
-    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let disk = nix::sys::statvfs::statvfs(data_dir).ok();
     let bytes = |blocks: u64, size: u64| i64::try_from(blocks.saturating_mul(size)).unwrap_or(i64::MAX);
-    let os = text("/etc/os-release");
-    let os_image = os.lines().find_map(|l| l.strip_prefix("PRETTY_NAME=")).unwrap_or("Linux").trim_matches('"').to_owned();
     Machine {
-        cpu_millis: i64::try_from(cpus).unwrap_or(1) * 1000,
         memory_bytes: kib("MemTotal:"),
         memory_available_bytes: kib("MemAvailable:"),
         disk_bytes: disk.as_ref().map_or(0, |d| bytes(d.blocks(), d.fragment_size())),
         disk_free_bytes: disk.as_ref().map_or(0, |d| bytes(d.blocks_available(), d.fragment_size())),
-        machine_id: text("/etc/machine-id"),
-        system_uuid: text("/sys/class/dmi/id/product_uuid"),
-        boot_id: text("/proc/sys/kernel/random/boot_id"),
-        kernel: text("/proc/sys/kernel/osrelease"),
-        os_image,
+        ..Machine::default()
     }
+}
+
+fn text(path: &str) -> String {
+    std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
 }
 
 /// What the node offers: its share of the machine.
@@ -250,15 +261,17 @@ pub async fn keep_status(context: Arc<Context>) {
         let overruled = context.nodes.get("", &config.node_name).is_some_and(|node| shown_ready(&node) != Some(ready));
         let data_dir = config.data_dir.clone();
         let store = context.images.store().clone();
-        let facts = tokio::task::spawn_blocking(move || (read_machine(&data_dir), images(&store))).await;
-        let Ok((machine, images)) = facts else { continue };
-        let health = health(&machine, ready);
-        let fingerprint = json!([format!("{health:?}"), images, capacity(config, &machine).get("cpu"), config.version]);
+        let facts = tokio::task::spawn_blocking(move || (read_room(&data_dir), images(&store))).await;
+        let Ok((room, images)) = facts else { continue };
+        let health = health(&room, ready);
+        let fingerprint = json!([format!("{health:?}"), images]);
         let due =
             overruled || written.as_ref().is_none_or(|(old, at)| *old != fingerprint || now.duration_since(*at).abs().as_secs() >= 300);
         if !due {
             continue;
         }
+        let data_dir = config.data_dir.clone();
+        let Ok(machine) = tokio::task::spawn_blocking(move || read_machine(&data_dir)).await else { continue };
         let path = format!("/api/v1/nodes/{}", config.node_name);
         let old: Value = match config.client.get(&path).await {
             Ok(node) => node,

@@ -18,7 +18,7 @@ use super::observed::PodFailure;
 use super::prober::Task;
 use super::{quantity, resources, runs};
 use crate::clock;
-use crate::node_status::{Health, health, read_machine};
+use crate::node_status::{Health, health, read_room};
 
 /// As often the node is looked at (`Spec:` Kubernetes "Node-pressure Eviction", housekeeping interval).
 const PERIOD: Duration = Duration::from_secs(10);
@@ -34,10 +34,15 @@ pub async fn watch(context: Arc<Context>, pods: Reflector<Pod>, kubelet: Recipie
     let _weigher = Task::spawn(weigh_classes(Arc::clone(&context), pods.clone()));
     let mut ticks = tokio::time::interval(PERIOD);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut changes = pods.changes();
     loop {
         ticks.tick().await;
-        let (context, objects) = (Arc::clone(&context), pods.objects());
-        let pods: Vec<Arc<Pod>> = objects.values().filter(|pod| lives(pod)).cloned().collect();
+        changes.mark_unchanged();
+        let context = Arc::clone(&context);
+        let pods: Vec<Arc<Pod>> = pods.objects().values().filter(|pod| lives(pod)).cloned().collect();
+        if pods.is_empty() && changes.changed().await.is_ok() {
+            continue;
+        }
         let Ok(found) = tokio::task::spawn_blocking(move || look(&context, &pods)).await else { continue };
         for (uid, failure) in found {
             tracing::warn!(uid, reason = failure.message, "Evicted a pod");
@@ -117,7 +122,7 @@ fn has_disk_limit(pod: &Pod) -> bool {
 }
 
 fn look(context: &Context, pods: &[Arc<Pod>]) -> Vec<(String, PodFailure)> {
-    let shortage = shortage(health(&read_machine(&context.config.data_dir), true));
+    let shortage = shortage(health(&read_room(&context.config.data_dir), true));
     if shortage.is_none() && !pods.iter().any(|pod| has_disk_limit(pod)) {
         return Vec::new();
     }
