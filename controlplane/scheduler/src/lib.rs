@@ -8,6 +8,7 @@ pub mod actor;
 pub mod cluster;
 pub mod core;
 pub mod filters;
+mod label_sets;
 mod nominations;
 pub mod place;
 pub mod pod;

@@ -63,7 +63,7 @@ impl Controller for TaintEviction {
         let node = pod.pod().node.clone();
         let Some(node) = context.view.get(&NODES, "", &node) else { return plan };
         let taints = taints(&node);
-        match due(&taints, &pod.value()["spec"]["tolerations"], context.now) {
+        match due(&taints, &pod.spec_and_status()["spec"]["tolerations"], context.now) {
             Due::Never => {}
             Due::In(left) => plan.look_again_in(left),
             Due::Now if taints.iter().any(|taint| taint["key"] == UNREACHABLE) && evictions_stop(&context.view.list(&NODES, None)) => {
