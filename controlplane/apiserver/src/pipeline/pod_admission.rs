@@ -137,7 +137,7 @@ fn mount_token(spec: &mut Value) {
 fn push(list: &mut Value, item: Value) {
     match list.as_array_mut() {
         Some(list) => list.push(item),
-        None => *list = json!([item]),
+        None => *list = Value::Array(vec![item]),
     }
 }
 
