@@ -14,10 +14,10 @@ use crate::usage::Usage;
 
 /// What was there before.
 const OBJECTS: u64 = 1_000;
-/// Nothing is written for so long before it counts.
-const STILL: Duration = Duration::from_secs(5);
+/// Nothing is written for so long before it counts: a member flushes a load up to 40 s after its end.
+const STILL: Duration = Duration::from_secs(45);
 /// It becomes still within this many looks.
-const LOOKS: usize = 24;
+const LOOKS: usize = 4;
 
 /// What a member did while there was nothing to do.
 #[derive(Clone, Copy, Debug)]
