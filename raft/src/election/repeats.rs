@@ -1,4 +1,4 @@
-//! An idle leader sends raft's last heartbeat again by itself. Raft's core and its tasks are a third of what a heartbeat costs, and have nothing
+//! An idle leader sends raft's last heartbeat again by itself. Raft's core and its tasks are a quarter of what a heartbeat costs, and have nothing
 //! new to say. To a follower a repeat is a message that came late, which raft is safe against.
 //!
 //! Whatever is not as before is raft's matter: a peer that is silent or disagrees, a new term, a new member. And a core that has stopped
