@@ -9,7 +9,6 @@ use trierarch_api::{GroupResource, Object, ObjectKey, Snapshot, volumes};
 
 use crate::cluster::PodId;
 use crate::filters::Refusal;
-use crate::label_sets::LabelSets;
 use crate::nominations::Nominations;
 use crate::place::{Placement, Search};
 use crate::pod::PodInfo;
@@ -72,7 +71,6 @@ pub struct Core {
     decisions: u64,
     nominated: Nominations,
     volumes: Volumes,
-    label_sets: LabelSets,
     /// Waiting pods that have claims, by uid: they are tried at once when one of those changes.
     claiming: BTreeMap<String, Arc<PodInfo>>,
 }
@@ -84,7 +82,6 @@ impl Core {
             config,
             nodes: Nodes::default(),
             queue: Queue::default(),
-            label_sets: LabelSets::default(),
             search: Search::default(),
             assumed: HashMap::new(),
             gates_to_tell: Vec::new(),
@@ -183,7 +180,7 @@ impl Core {
         self.claiming.remove(&id.uid);
         let (was_assumed, was_placed) = (self.assumed.remove(&id.uid).is_some(), self.nodes.is_placed(&id));
         if !was_placed || was_assumed || old.is_none_or(|old| counts_otherwise(old, pod)) {
-            self.nodes.place(&pod.pod().node, Arc::new(PodInfo::of(pod).into_placed(&mut self.label_sets)));
+            self.nodes.place(&pod.pod().node, Arc::new(PodInfo::of(pod).into_placed()));
         }
         if !was_placed || old.is_some_and(|old| old.labels != pod.labels) {
             self.queue.hope(Hope::PodCame, now);

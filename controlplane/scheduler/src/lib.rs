@@ -8,7 +8,6 @@ pub mod actor;
 pub mod cluster;
 pub mod core;
 pub mod filters;
-mod label_sets;
 mod nominations;
 pub mod place;
 pub mod pod;

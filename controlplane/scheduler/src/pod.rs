@@ -1,7 +1,6 @@
 //! A pod as the scheduler needs it: parsed once, compact, shared.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde_json::Value;
@@ -10,7 +9,6 @@ use trierarch_api::selector::LabelSelector;
 
 use crate::cluster::PodId;
 use crate::filters::Refusal;
-use crate::label_sets::LabelSets;
 use crate::resources::{Resources, pod_request};
 
 /// What the scheduler knows of a pod.
@@ -36,10 +34,7 @@ pub struct PodInfo {
     pub created: Option<Timestamp>,
     /// `status.nominatedNodeName`.
     pub nominated: Option<String>,
-    /// Its labels, unless they are shared: [`PodInfo::labels`] knows.
     pub labels: BTreeMap<String, String>,
-    /// The labels of a placed pod, which it shares with its replicas.
-    pub shared_labels: Option<Arc<BTreeMap<String, String>>>,
     /// What it asks for.
     pub request: Resources,
     /// CPU millis and memory bytes it counts as in scores.
@@ -155,7 +150,7 @@ pub struct PodTerm {
 impl PodTerm {
     /// Whether a pod is one of those meant.
     pub fn matches(&self, pod: &PodInfo) -> bool {
-        (self.all_namespaces || self.namespaces.contains(&pod.id.namespace)) && self.selector.matches(pod.labels())
+        (self.all_namespaces || self.namespaces.contains(&pod.id.namespace)) && self.selector.matches(&pod.labels)
     }
 }
 
@@ -195,7 +190,6 @@ impl PodInfo {
             created: pod.creation_timestamp,
             nominated: filled(&value["status"]["nominatedNodeName"]),
             labels: pod.labels.clone(),
-            shared_labels: None,
             request,
             scored,
             ports: host_ports(spec),
@@ -226,14 +220,8 @@ impl PodInfo {
     }
 
     /// Without what only its own placing asks for: there is one for every pod of the cluster.
-    pub(crate) fn into_placed(mut self, sets: &mut LabelSets) -> Self {
-        self.shared_labels = Some(sets.share(std::mem::take(&mut self.labels)));
+    pub(crate) fn into_placed(self) -> Self {
         Self { images: Vec::new(), node_preferred: Vec::new(), tolerations: Vec::new(), spread: Vec::new(), ..self }
-    }
-
-    /// Its labels.
-    pub fn labels(&self) -> &BTreeMap<String, String> {
-        self.shared_labels.as_deref().unwrap_or(&self.labels)
     }
 
     /// Whether it takes room on a node.

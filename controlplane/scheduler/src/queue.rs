@@ -238,7 +238,7 @@ impl Queue {
 /// Whether a change of the pod itself may let it in.
 fn changes_chances(old: &PodInfo, new: &PodInfo) -> bool {
     old.gated != new.gated
-        || old.labels() != new.labels()
+        || old.labels != new.labels
         || old.request != new.request
         || old.tolerations != new.tolerations
         || old.node_selector != new.node_selector

@@ -83,7 +83,7 @@ impl Sort {
     fn matches(&self, pod: &PodInfo) -> bool {
         (self.deleting_too || !pod.deleting)
             && self.namespaces.as_ref().is_none_or(|namespaces| namespaces.contains(&pod.id.namespace))
-            && self.selector.matches(pod.labels())
+            && self.selector.matches(&pod.labels)
     }
 }
 
@@ -185,7 +185,7 @@ impl Index {
 impl Sort {
     /// Whether a pod that is yet to come is of this sort.
     fn matches_any(&self, pod: &PodInfo) -> bool {
-        self.namespaces.as_ref().is_none_or(|namespaces| namespaces.contains(&pod.id.namespace)) && self.selector.matches(pod.labels())
+        self.namespaces.as_ref().is_none_or(|namespaces| namespaces.contains(&pod.id.namespace)) && self.selector.matches(&pod.labels)
     }
 }
 

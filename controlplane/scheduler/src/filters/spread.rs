@@ -59,7 +59,7 @@ impl<'a> Domains<'a> {
                     topology_key: &spread.topology_key,
                     max_skew: spread.max_skew,
                     least: if domains < spread.min_domains { 0 } else { least },
-                    own: i64::from(spread.selector.matches(pod.labels())),
+                    own: i64::from(spread.selector.matches(&pod.labels)),
                     counts,
                 }
             })
@@ -100,7 +100,7 @@ pub(crate) fn matching(spread: &Spread, pod: &PodInfo, row: &NodeRow) -> i64 {
     let count = row
         .pods
         .iter()
-        .filter(|other| !other.deleting && other.id.namespace == pod.id.namespace && spread.selector.matches(other.labels()))
+        .filter(|other| !other.deleting && other.id.namespace == pod.id.namespace && spread.selector.matches(&other.labels))
         .count();
     i64::try_from(count).unwrap_or(i64::MAX)
 }
