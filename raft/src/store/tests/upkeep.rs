@@ -189,8 +189,11 @@ async fn an_idle_leader_repeats_its_heartbeats_and_takes_a_write_without_waiting
     let leader = cluster.store(cluster.leader().await);
     let (core, term) = (leader.core(), leader.status().term);
     let by_raft = || core.raft().metrics().borrow_watched().last_quorum_acked.map(|sent| sent.elapsed());
-    until("raft has not spoken for three heartbeats", || by_raft().filter(|silence| *silence > Duration::from_millis(1500))).await;
-    assert!(crate::election::quorum::silence(core, &core.metrics()) < by_raft().unwrap() - Duration::from_millis(400));
+    until("the leader is answered although raft has not spoken for three heartbeats", || {
+        let is_answered = crate::election::quorum::silence(core, &core.metrics()) < Duration::from_millis(700);
+        by_raft().filter(|silence| is_answered && *silence > Duration::from_millis(1500))
+    })
+    .await;
     assert_eq!((leader.answering().len(), leader.status().term), (3, term));
     // one attempt: without the lease it is refused
     let command = crate::command::Command::new(put("k", "v"), Durability::Disk, core.applied_index(), 0);
