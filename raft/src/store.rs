@@ -330,7 +330,7 @@ impl Store {
     /// Has the leader hand over to a member, or to the most advanced of the others, and returns when another member leads.
     ///
     /// # Errors
-    /// [`StoreError::Unavailable`] when there is nobody to hand over to or it did not take over, [`StoreError::Closed`].
+    /// [`StoreError::Unavailable`] when nobody is ready to take over, or the one that was asked did not, [`StoreError::Closed`].
     pub fn transfer_leadership(&self, to: Option<NodeId>) -> BoxFuture<'_, Result<(), StoreError>> {
         Box::pin(async move {
             let core = Arc::clone(&self.inner.core);

@@ -1,4 +1,4 @@
-//! Who is in the group: what a leader does to add, promote and remove members and to hand over.
+//! Who is in the group: what a leader does to add, promote and remove members.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -25,8 +25,6 @@ const SECOND_HALF_TIMEOUT: Duration = Duration::from_secs(1);
 const LOOK_PAUSE: Duration = Duration::from_millis(20);
 /// A peer that has answered within this time counts as living.
 const LIVING: Duration = Duration::from_secs(2);
-/// How long a hand-over may take.
-const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Core {
     /// Has the leader change the members.
@@ -41,25 +39,6 @@ impl Core {
             other => Err(StoreError::Unavailable(format!("unexpected answer {other:?}"))),
         };
         self.on_leader(deadline, |_| request.clone(), interpret).await
-    }
-
-    /// Has the leader hand over to a member, or to the most advanced one. That is one election: where the request may have got lost with the
-    /// old leader, the new one is not asked to hand over again.
-    ///
-    /// # Errors
-    /// As [`Core::change_members`].
-    pub(crate) async fn hand_over(self: &Arc<Self>, to: Option<NodeId>, deadline: Instant) -> Result<(), StoreError> {
-        let mut leadership = self.leadership.clone();
-        let handed_over = async {
-            let old = leadership.wait_for(|now| now.leader.is_some()).await?.leader;
-            let is_wanted = |leader: NodeId| Some(leader) != old && to.is_none_or(|to| to == leader);
-            leadership.wait_for(|now| now.leader.is_some_and(is_wanted)).await.map(drop)
-        };
-        tokio::select! {
-            biased;
-            Ok(()) = handed_over => Ok(()),
-            done = self.change_members(Request::TransferLeadership(to), deadline) => done,
-        }
     }
 
     /// Adds a member as a learner, or changes a known one's addresses. Harmless when repeated.
@@ -125,37 +104,6 @@ impl Core {
                 // silent for too long, or raft has ended
                 Ok(false) | Err(_) => return Err(reason),
             }
-        }
-    }
-
-    /// Hands leadership over and waits until another member leads.
-    pub(crate) async fn transfer_as_leader(self: &Arc<Self>, to: Option<NodeId>) -> Response {
-        let metrics = self.metrics();
-        let own_id = self.config.node_id;
-        let voters: BTreeSet<NodeId> = metrics.membership_config.membership().voter_ids().collect();
-        let most_advanced = || {
-            let matched = metrics.replication.iter().flatten().filter(|(id, _)| voters.contains(id) && **id != own_id);
-            matched.max_by_key(|(id, matched)| (**matched, std::cmp::Reverse(**id))).map(|(id, _)| *id)
-        };
-        let Some(to) = to.or_else(most_advanced) else {
-            return Response::Refused("there is no other voter to hand over to".into());
-        };
-        if to == own_id {
-            return Response::Done;
-        }
-        if !voters.contains(&to) {
-            return Response::Refused(format!("member {to} is not a voter"));
-        }
-        if self.raft().trigger().transfer_leader(to).await.is_err() {
-            return Response::NotLeader { maybe_proposed: true };
-        }
-        // raft falls silent now, so that the others elect somebody if the one that was asked does not take over
-        self.peers.repeats.lock().stop();
-        let mut leadership = self.leadership.clone();
-        let moved = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != own_id));
-        match tokio::time::timeout(TRANSFER_TIMEOUT, moved).await {
-            Ok(_) => Response::Done,
-            Err(_elapsed) => Response::Refused(format!("member {to} did not take over")),
         }
     }
 
@@ -255,12 +203,12 @@ fn next_step(metrics: &Metrics) -> Option<Step> {
 }
 
 /// The peers that have answered the leader within the last `recent`.
-fn living(metrics: &Metrics, recent: Duration) -> BTreeSet<NodeId> {
+pub(crate) fn living(metrics: &Metrics, recent: Duration) -> BTreeSet<NodeId> {
     metrics
         .heartbeat
         .iter()
         .flatten()
-        .filter(|(_, answered)| answered.as_ref().is_some_and(|at| at.elapsed() < recent))
+        .filter(|(_, answered)| answered.as_ref().is_some_and(|at| at.elapsed() <= recent))
         .map(|(id, _)| *id)
         .collect()
 }

@@ -14,6 +14,7 @@ mod power_cut;
 mod disaster;
 mod experiments;
 mod formats;
+mod hand_over;
 mod leader_exit;
 mod membership;
 mod upkeep;
@@ -601,26 +602,6 @@ async fn only_a_leader_presumes_its_view_and_only_its_term_proves_it() {
     cluster.store(old).transfer_leadership(Some(follower)).await.unwrap();
     let stale = cluster.store(old).txn(Txn { guards: vec![Guard::Term(term)], ..put("a", "stale") }, TIMEOUT).await.unwrap();
     assert!(matches!(stale, Committed::Refused(_)), "{stale:?}");
-    cluster.close_all().await;
-}
-
-/// A member that was asked and saw the new leader before the old one's answer asked the new leader, too.
-#[tokio::test]
-async fn a_hand_over_to_anybody_is_one_election() {
-    let cluster = Cluster::start(3).await;
-    for asked in [1, 2, 3, 1, 2, 3] {
-        let old = cluster.leader().await;
-        let before = *cluster.store(old).leadership().borrow();
-        cluster.store(asked).transfer_leadership(None).await.unwrap();
-        let new = until("a new leader is established", || {
-            let now: Vec<_> = cluster.stores.values().map(|store| *store.leadership().borrow()).collect();
-            let agreed = now.iter().all(|of| (of.term, of.leader) == (now[0].term, now[0].leader));
-            now.into_iter().find(|of| agreed && of.established)
-        })
-        .await;
-        assert_eq!(new.term, before.term + 1, "member {asked} was asked");
-        assert_ne!(new.leader, before.leader);
-    }
     cluster.close_all().await;
 }
 

@@ -1,0 +1,140 @@
+//! A leader hands over to another member.
+//!
+//! From that moment raft neither beats nor takes entries, and it cannot be called back: if the successor does not take over, the group has no
+//! leader until its timers elect one. So the successor must first show that it is ready.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use crate::command::NodeId;
+use crate::core::Core;
+use crate::network::messages::{Request, Response};
+use crate::raft_types::{LogId, Metrics};
+use crate::replication::members::living;
+use crate::runtime::clock;
+use crate::types::StoreError;
+
+/// How long a successor may take to answer and to catch up.
+const READY_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a hand-over may take then.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Core {
+    /// Has the leader hand over to a member, or to the most advanced one. That is one election: where the request may have got lost with the
+    /// old leader, the new one is not asked to hand over again.
+    ///
+    /// # Errors
+    /// As [`Core::change_members`].
+    pub(crate) async fn hand_over(self: &Arc<Self>, to: Option<NodeId>, deadline: Instant) -> Result<(), StoreError> {
+        let mut leadership = self.leadership.clone();
+        let handed_over = async {
+            let old = leadership.wait_for(|now| now.leader.is_some()).await?.leader;
+            let is_wanted = |leader: NodeId| Some(leader) != old && to.is_none_or(|to| to == leader);
+            leadership.wait_for(|now| now.leader.is_some_and(is_wanted)).await.map(drop)
+        };
+        tokio::select! {
+            biased;
+            Ok(()) = handed_over => Ok(()),
+            done = self.change_members(Request::TransferLeadership(to), deadline) => done,
+        }
+    }
+
+    /// Hands leadership over and waits until another member leads.
+    pub(crate) async fn transfer_as_leader(self: &Arc<Self>, to: Option<NodeId>) -> Response {
+        let own_id = self.config.node_id;
+        let voters = self.metrics().membership_config.membership().voter_ids().collect::<Vec<_>>();
+        let wanted: BTreeSet<NodeId> = voters.into_iter().filter(|id| *id != own_id && to.is_none_or(|to| to == *id)).collect();
+        match to {
+            Some(to) if to == own_id => return Response::Done,
+            Some(to) if wanted.is_empty() => return Response::Refused(format!("member {to} is not a voter")),
+            None if wanted.is_empty() => return Response::Refused("there is no other voter to hand over to".into()),
+            _ => {}
+        }
+        let successor = match self.until_ready(&wanted).await {
+            Ok(successor) => successor,
+            Err(response) => return response,
+        };
+        if self.raft().trigger().transfer_leader(successor).await.is_err() {
+            return Response::NotLeader { maybe_proposed: true };
+        }
+        // raft falls silent now, so that the others elect somebody if the one that was asked does not take over
+        self.peers.repeats.lock().stop();
+        let mut leadership = self.leadership.clone();
+        let moved = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != own_id));
+        match tokio::time::timeout(TRANSFER_TIMEOUT, moved).await.map(|now| now.ok().and_then(|now| now.leader)) {
+            Ok(Some(other)) if to.is_some_and(|to| to != other) => {
+                Response::Refused(format!("member {successor} did not take over; member {other} was elected"))
+            }
+            Ok(_) => Response::Done,
+            Err(_elapsed) => Response::Refused(format!("member {successor} did not take over")),
+        }
+    }
+
+    /// Waits until one of `wanted` has answered raft anew and has all entries that there are now. A member that was just started has
+    /// them, but refuses to take over until it has heard a heartbeat.
+    async fn until_ready(&self, wanted: &BTreeSet<NodeId>) -> Result<NodeId, Response> {
+        let (mut metrics, asked) = (self.raft_core.watch_metrics(), clock::now());
+        let last = metrics.look(|metrics| metrics.last_log_index);
+        let pause = Duration::from_millis(self.raft_core.timers().heartbeat_ms);
+        let look = |metrics: &Metrics| {
+            let answering = living(metrics, clock::since(asked));
+            let seen = |(id, matched): (&NodeId, &Option<LogId>)| {
+                wanted.contains(id).then(|| Seen { id: *id, answers: answering.contains(id), matched: matched.map(|id| id.index()) })
+            };
+            let seen: Vec<Seen> = metrics.replication.as_ref()?.iter().filter_map(seen).collect();
+            Some(choose(&seen, last))
+        };
+        loop {
+            self.beat_through_raft().await;
+            let settled = async {
+                while matches!(metrics.look(look), Some(Err(_))) {
+                    metrics.changed().await.then_some(())?;
+                }
+                Some(())
+            };
+            let has_ended = tokio::time::timeout(pause, settled).await == Ok(None);
+            match metrics.look(look).filter(|_| !has_ended) {
+                None => return Err(Response::NotLeader { maybe_proposed: false }),
+                Some(Ok(successor)) => return Ok(successor),
+                Some(Err(reason)) if clock::since(asked) >= READY_TIMEOUT => return Err(Response::Refused(reason)),
+                Some(Err(_)) => {}
+            }
+        }
+    }
+}
+
+/// What a leader sees of a possible successor.
+#[derive(Clone, Copy, Debug)]
+struct Seen {
+    id: NodeId,
+    answers: bool,
+    matched: Option<u64>,
+}
+
+/// The most advanced of those that answer and have the entries up to `last`, or why there is none.
+fn choose(seen: &[Seen], last: Option<u64>) -> Result<NodeId, String> {
+    let ready = seen.iter().filter(|member| member.answers && member.matched >= last);
+    let objection = |member: &Seen| format!("member {} {}", member.id, if member.answers { "is behind" } else { "does not answer" });
+    match ready.max_by_key(|member| (member.matched, std::cmp::Reverse(member.id))) {
+        Some(member) => Ok(member.id),
+        None => Err(format!("leadership stays where it is: {}", seen.iter().map(objection).collect::<Vec<_>>().join(", "))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_successor_answers_and_has_the_log() {
+        let check = |seen: &[(NodeId, bool, u64)], expected: Result<NodeId, &str>| {
+            let seen: Vec<Seen> = seen.iter().map(|&(id, answers, matched)| Seen { id, answers, matched: Some(matched) }).collect();
+            assert_eq!(choose(&seen, Some(9)), expected.map_err(|why| format!("leadership stays where it is: {why}")));
+        };
+        check(&[(2, true, 9), (3, true, 9)], Ok(2));
+        check(&[(2, true, 9), (3, true, 11)], Ok(3));
+        check(&[(2, false, 11), (3, true, 9)], Ok(3));
+        check(&[(2, false, 9), (3, true, 8)], Err("member 2 does not answer, member 3 is behind"));
+    }
+}

@@ -1,0 +1,52 @@
+//! A leader hands over to a member that is ready for it, and to no other.
+
+use super::*;
+use crate::election::idle_heartbeat::Activity;
+
+/// A member that was asked and saw the new leader before the old one's answer asked the new leader, too.
+#[tokio::test]
+async fn a_hand_over_to_anybody_is_one_election() {
+    let cluster = Cluster::start(3).await;
+    for asked in [1, 2, 3, 1, 2, 3] {
+        let old = cluster.leader().await;
+        let before = *cluster.store(old).leadership().borrow();
+        cluster.store(asked).transfer_leadership(None).await.unwrap();
+        let new = until("a new leader is established", || {
+            let now: Vec<_> = cluster.stores.values().map(|store| *store.leadership().borrow()).collect();
+            let agreed = now.iter().all(|of| (of.term, of.leader) == (now[0].term, now[0].leader));
+            now.into_iter().find(|of| agreed && of.established)
+        })
+        .await;
+        assert_eq!(new.term, before.term + 1, "member {asked} was asked");
+        assert_ne!(new.leader, before.leader);
+    }
+    cluster.close_all().await;
+}
+
+#[tokio::test]
+async fn a_member_that_was_just_started_takes_over() {
+    // it would give up waiting for an idle leader's heartbeat
+    let mut cluster = Cluster::start_with(3, |config| config.heartbeat = Duration::from_millis(200)).await;
+    let (old, successor) = (cluster.leader().await, cluster.follower().await);
+    until("the leader is idle", || (*cluster.store(old).core().activity.lock() == Activity::Quiet).then_some(())).await;
+    cluster.close(successor).await;
+    cluster.open(successor).await;
+    cluster.store(old).transfer_leadership(Some(successor)).await.unwrap();
+    assert_eq!(cluster.store(old).leadership().borrow().leader, Some(successor));
+    cluster.close_all().await;
+}
+
+#[tokio::test]
+async fn a_member_that_is_down_costs_no_leader_its_term() {
+    let mut cluster = Cluster::start(3).await;
+    let (old, down) = (cluster.leader().await, cluster.follower().await);
+    cluster.until_equal().await;
+    cluster.close(down).await;
+    let term = cluster.store(old).leadership().borrow().term;
+    let refusal = cluster.store(old).transfer_leadership(Some(down)).await.unwrap_err();
+    assert!(refusal.to_string().ends_with(&format!("member {down} does not answer")), "{refusal}");
+    revision(cluster.store(old).txn(Txn { guards: vec![Guard::Term(term)], ..put("a", "1") }, TIMEOUT).await.unwrap());
+    cluster.store(old).step_down().await.unwrap();
+    assert_eq!(cluster.store(old).leadership().borrow().term, term + 1);
+    cluster.close_all().await;
+}
