@@ -249,7 +249,9 @@ async fn node(context: Arc<Context>, network_up: watch::Sender<Option<Arc<PodNet
             // Something failed: look again.
             _ = retry.tick(), if network.is_none() || Some(feeders::peers(&nodes.objects(), &config.node_name)) != applied => {}
             // A link that was down, as in the machine's sleep, has lost its routes.
-            _ = routes.tick(), if applied.as_ref().is_some_and(|peers| !peers.is_empty()) => applied = None,
+            _ = routes.tick(), if applied.as_ref().is_some_and(|peers| !peers.is_empty()) => {
+                applied.take_if(|_| network.as_ref().is_some_and(|network| network.may_have_lost_routes()));
+            }
         }
     }
     drop((lease, status, rules));

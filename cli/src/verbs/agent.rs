@@ -170,6 +170,9 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         trierarch_agent::run(config, shutdown).await?;
         Ok(())
     };
-    let run = || actix_rt::System::new().block_on(node);
+    // the node is looked at every 10 s, which is just when tokio would end the thread that does it
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().thread_keep_alive(std::time::Duration::from_secs(15)).build()?;
+    let run = || actix_rt::System::with_tokio_rt(|| runtime).block_on(node);
     if is_fixed { run() } else { address::follow(address.into(), masters, run) }
 }

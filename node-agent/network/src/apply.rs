@@ -8,13 +8,14 @@ use std::{
 };
 
 use netlink_packet_route::address::AddressScope;
+use netlink_sys::protocols::NETLINK_ROUTE;
 use parking_lot::Mutex;
 
 use crate::{
     Cidr, NetnsRef, Protocol,
     ipam::{IpamError, Record},
     link::{Link, Links, Route, VethPair, Vxlan},
-    netlink::NetlinkError,
+    netlink::{Changes, NetlinkError},
     netns::{self, NetnsError},
     nft::{self, NftError},
     plan::{self, Present, Repair, Way},
@@ -115,6 +116,7 @@ pub enum PodNetworkError {
 pub struct PodNetwork {
     node: Arc<Mutex<Node>>,
     netns: Arc<std::os::fd::OwnedFd>,
+    changes: Arc<Changes>,
 }
 
 /// What one change at a time works on.
@@ -138,7 +140,10 @@ impl PodNetwork {
     pub async fn open(config: PodNetworkConfig) -> Result<PodNetwork, PodNetworkError> {
         let open = move || {
             let netns = netns::current().map_err(PodNetworkError::NodeNetns)?;
-            Ok(PodNetwork { node: Arc::new(Mutex::new(Node::open(config)?)), netns })
+            // routes that go with their link or address are not announced themselves
+            let groups = [libc::RTNLGRP_LINK, libc::RTNLGRP_IPV4_IFADDR, libc::RTNLGRP_IPV4_ROUTE];
+            let changes = Arc::new(Changes::of(NETLINK_ROUTE, &groups).map_err(PodNetworkError::NodeLinks)?);
+            Ok(PodNetwork { node: Arc::new(Mutex::new(Node::open(config)?)), netns, changes })
         };
         tokio::task::spawn_blocking(open).await?
     }
@@ -193,6 +198,11 @@ impl PodNetwork {
     pub async fn set_peers(&self, peers: &[Peer]) -> Result<(), PodNetworkError> {
         let peers = peers.to_vec();
         self.perform(move |node| node.set_peers(peers)).await
+    }
+
+    /// Whether [`PodNetwork::set_peers`] may find something to repair since this was last asked. The tunnel's tables are not watched.
+    pub fn may_have_lost_routes(&self) -> bool {
+        self.changes.forget() || self.node.try_lock().is_none_or(|node| node.peers.iter().any(|peer| node.way(peer) == Way::Tunnel))
     }
 
     /// Removes everything this node's network consists of: pods' links, routes, tunnel, rules, the record.

@@ -68,7 +68,7 @@ pub async fn close(link: &str) -> Result<(), FirewallError> {
 /// # Errors
 /// The kernel does not tell of changes.
 pub async fn keep_open(link: &str) -> Result<std::convert::Infallible, FirewallError> {
-    let changes = Arc::new(Changes::of(NETLINK_NETFILTER, NFTABLES_CHANGES).map_err(FirewallError::Watch)?);
+    let changes = Arc::new(Changes::of(NETLINK_NETFILTER, &[NFTABLES_CHANGES]).map_err(FirewallError::Watch)?);
     let mut told = String::new();
     loop {
         let problem = open(link).await.err().map(|error| format!("{:#}", Chained(&error))).unwrap_or_default();

@@ -132,3 +132,17 @@ fn a_namespace_can_be_kept_as_a_file() {
     netns::delete_netns(&path).unwrap();
     assert!(!path.exists());
 }
+
+#[test]
+fn a_node_hears_of_whatever_takes_its_routes_away() {
+    let world = World::new();
+    let node = &world.one;
+    let check = |change: &[&str]| {
+        assert!((0..10).any(|_| !node.pods.may_have_lost_routes()), "nothing happens");
+        node.space.look("ip", change);
+        assert!(node.pods.may_have_lost_routes(), "{change:?}");
+    };
+    check(&["route", "delete", "10.244.2.0/24"]);
+    check(&["-4", "address", "flush", "eth0"]);
+    check(&["link", "set", "eth0", "down"]);
+}

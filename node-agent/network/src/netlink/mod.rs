@@ -151,12 +151,12 @@ pub(crate) struct Changes {
 }
 
 impl Changes {
-    /// Those of a multicast group.
-    pub(crate) fn of(protocol: isize, group: u32) -> Result<Changes, NetlinkError> {
+    /// Those of some multicast groups.
+    pub(crate) fn of(protocol: isize, groups: &[u32]) -> Result<Changes, NetlinkError> {
         let open = || {
             let mut socket = Socket::new(protocol)?;
             socket.bind_auto()?;
-            socket.add_membership(group)?;
+            groups.iter().try_for_each(|group| socket.add_membership(*group))?;
             socket.set_non_blocking(true)?;
             Ok(Changes { socket })
         };
@@ -170,12 +170,16 @@ impl Changes {
         let _readable = poll(&mut [PollFd::new(self.socket.as_fd(), PollFlags::POLLIN)], timeout);
     }
 
-    /// Forgets the changes until now.
-    pub(crate) fn forget(&self) {
+    /// Forgets the changes until now; whether there were any.
+    pub(crate) fn forget(&self) -> bool {
         let mut buffer = [0_u8; 4096];
         // there may have been more than it could keep; what it kept comes next
         let goes_on = |received: io::Result<usize>| received.map_or_else(|error| error.raw_os_error() == Some(libc::ENOBUFS), |_| true);
-        while goes_on(self.socket.recv(&mut &mut buffer[..], 0)) {}
+        let mut were_any = false;
+        while goes_on(self.socket.recv(&mut &mut buffer[..], 0)) {
+            were_any = true;
+        }
+        were_any
     }
 }
 
