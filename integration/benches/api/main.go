@@ -31,8 +31,13 @@ func main() {
 		scheduling(*schedule)
 		return
 	}
+	// first, and once: memory that a load or other watchers left would be used again, or be given back meanwhile
+	var idle map[*server][]float64
+	if wanted(idleTitle) {
+		idle = each((*server).idleWatchers)
+	}
 	requests()
-	readers()
+	readers(idle)
 	sizes()
 }
 

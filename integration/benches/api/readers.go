@@ -131,12 +131,12 @@ func (s *server) reaction() []float64 {
 	return []float64{ms(took)}
 }
 
-func readers() {
+const idleTitle = "10,000 idle watchers, MiB"
+
+func readers(idle map[*server][]float64) {
 	fmt.Print("\n| | ours | Kubernetes | ratio |\n|---|---|---|---|\n")
-	if title := "10,000 idle watchers, MiB"; wanted(title) {
-		// once: the next would take the same memory again
-		added := each((*server).idleWatchers)
-		printRow(title, result{added[servers[0]], added[theirs()]})
+	if idle != nil {
+		printRow(idleTitle, result{idle[servers[0]], idle[theirs()]})
 	}
 	if title := "a change told to 1,000 watchers, 500 a second: CPU, ms"; wanted(title) {
 		printRow(title, measure((*server).fanOut))
