@@ -66,7 +66,9 @@ impl Core {
             Ok(Some(other)) if to.is_some_and(|to| to != other) => {
                 Response::Refused(format!("member {successor} did not take over; member {other} was elected"))
             }
-            Ok(_) => Response::Done,
+            Ok(Some(_)) => Response::Done,
+            // the store has closed, and nobody knows here who leads
+            Ok(None) => Response::NotLeader { maybe_proposed: true },
             Err(_elapsed) => Response::Refused(format!("member {successor} did not take over")),
         }
     }
