@@ -19,9 +19,6 @@ mod registries;
 mod text_file;
 mod verbs;
 
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
-
 /// Where `up` keeps its cluster unless told otherwise.
 pub const DEFAULT_DATA_DIR: &str = "/var/lib/trierarch";
 
@@ -237,12 +234,13 @@ fn release_code_after_start() {
     });
 }
 
-/// RocksDB allocates from the C library, which would keep what a load needed.
-fn trim_heap_of_rocksdb() {
+/// Allocators would keep what a load needed: ours, and the C library's, which RocksDB uses.
+fn trim_heaps() {
     const PAUSE: std::time::Duration = std::time::Duration::from_secs(20);
     let _it_only_saves_memory = std::thread::Builder::new().name("trim".to_owned()).spawn(|| {
         loop {
             std::thread::park_timeout(PAUSE);
+            trierarch_allocator::give_back();
             trierarch_runtime::sys::trim_c_heap();
         }
     });
@@ -253,7 +251,7 @@ fn run(verb: Verb) -> anyhow::Result<()> {
         release_code_after_start();
     }
     if matches!(verb, Verb::Server(_)) {
-        trim_heap_of_rocksdb();
+        trim_heaps();
     }
     match verb {
         Verb::Up(args) => verbs::up::run(&args),
