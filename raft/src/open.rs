@@ -14,7 +14,7 @@ use crate::damage::damage;
 use crate::disk_space;
 use crate::election::idle_heartbeat::Activity;
 use crate::election::log_trust::VotingRight;
-use crate::election::{leader_exit, leadership, log_recovery, quorum, tick};
+use crate::election::{former_leader, leader_exit, leadership, log_recovery, quorum, tick};
 use crate::idle_memory;
 use crate::log::{LogStore, log_size};
 use crate::network::acquaintances::{Acquaintances, Introduction};
@@ -158,6 +158,7 @@ async fn open_member(mut config: StoreConfig) -> Result<Opened, OpenError> {
     tokio::spawn(leadership::follow_raft(raft_core, Arc::clone(&core.peers), leadership, no_quorum.clone(), on_failure));
     tokio::spawn(server::serve(listener, Arc::clone(&core), data_dir.join("snapshots")));
     tokio::spawn(leader_exit::watch_leader(Arc::clone(&core)));
+    tokio::spawn(former_leader::hand_over(Arc::clone(&core)));
     tokio::spawn(tick::keep_time(Arc::clone(&core)));
     tokio::spawn(log_recovery::recollect(Arc::clone(&core)));
     tokio::spawn(Arc::clone(&core).promote_learners());

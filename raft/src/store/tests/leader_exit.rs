@@ -61,6 +61,29 @@ async fn a_leader_whose_process_ends_is_replaced_without_a_time_out() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_group_that_starts_again_elects_without_a_time_out() {
+    let mut cluster = Cluster::start_with(3, slow_timers).await;
+    for leader_is_first in [true, false] {
+        let before = leader_term(&cluster).await;
+        let acknowledged = revision(cluster.store(before.leader).txn(put("a", "1"), TIMEOUT).await.unwrap());
+        let mut members = [1, 2, 3];
+        // the leader ends last, so nobody sees it go
+        members.sort_by_key(|id| *id == before.leader);
+        for id in members {
+            cluster.close(id).await;
+        }
+        members.sort_by_key(|id| (*id == before.leader) != leader_is_first);
+        for id in members {
+            cluster.open(id).await;
+        }
+        let after = leader_term(&cluster).await;
+        assert_eq!(after.term, before.term + 1, "one election");
+        assert!(cluster.store(after.leader).linearizable_view(TIMEOUT).await.unwrap().revision() >= acknowledged);
+    }
+    cluster.close_all().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_an_experiment_cuts_is_no_sign() {
     let mut cluster = Cluster::start_with(3, slow_timers).await;
     let leader_term = leader_term(&cluster).await;

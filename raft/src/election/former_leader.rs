@@ -1,0 +1,86 @@
+//! A leader that has started again does not lead, but the others may still follow it, and would wait for its lease and a time-out. It knows that
+//! it is gone as a leader, so it hands over to one of them. To a member that has another vote by now that means nothing.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::command::{NodeId, Term};
+use crate::core::Core;
+use crate::election::log_trust::Standing;
+use crate::election::majority::is_majority;
+use crate::network::messages::{Request, Response};
+use crate::records::VoteRecord;
+
+/// The others may be starting, too. After so many rounds of questions the timers alone decide.
+const ROUNDS_MAX: usize = 100;
+const ASK_PAUSE: Duration = Duration::from_millis(50);
+
+/// Who takes over from `own`, which led in `term`: another voter for whose log a quorum of those that were `heard` would vote.
+fn heir(own: NodeId, term: Term, sets: &[BTreeSet<NodeId>], heard: &BTreeMap<NodeId, Standing>) -> Option<NodeId> {
+    if heard.values().any(|standing| standing.last.is_some_and(|last| last.term > term)) {
+        return None;
+    }
+    let sound = |id: NodeId| heard.get(&id).filter(|standing| standing.doubt.is_none());
+    let others = sets.iter().flatten().filter(|id| **id != own);
+    let (last, Reverse(heir)) = others.filter_map(|id| Some((sound(*id)?.last, Reverse(*id)))).max()?;
+    is_majority(sets, |id| sound(id).is_some_and(|standing| standing.last <= last)).then_some(heir)
+}
+
+/// Hands over if this member led when it ended. Returns at the latest when a term or a leader comes, or the store closes.
+pub(crate) async fn hand_over(core: Arc<Core>) {
+    let Some(vote) = core.log.vote().filter(|vote| vote.committed && vote.voted_for == core.config.node_id) else { return };
+    let mut leadership = core.leadership.clone();
+    let rounds = async {
+        for _ in 0..ROUNDS_MAX {
+            if ask_an_heir(&core, vote).await.is_some() {
+                return;
+            }
+            tokio::time::sleep(ASK_PAUSE).await;
+        }
+    };
+    tokio::select! {
+        () = rounds => {}
+        _ = leadership.wait_for(|now| now.term > vote.term || now.leader.is_some_and(|leader| leader != vote.voted_for)) => {}
+        () = core.closing.cancelled() => {}
+    }
+}
+
+/// Returns who has answered the request to take over.
+async fn ask_an_heir(core: &Core, vote: VoteRecord) -> Option<NodeId> {
+    let (metrics, own) = (core.metrics(), core.config.node_id);
+    let membership = metrics.membership_config.membership();
+    let answers = core.ask_voters(&metrics, &Request::Standing).await.into_iter();
+    let standings = answers.filter_map(|(id, answer)| if let Response::Standing(standing) = answer { Some((id, standing)) } else { None });
+    let heard = standings.chain([(own, core.standing())]).collect();
+    let to = heir(own, vote.term, membership.get_joint_config(), &heard)?;
+    let request = Request::Transfer { from: vote, to, last: None };
+    let answer = core.peers.call(to, &membership.get_node(&to)?.peer_address, &request).await.ok()?;
+    tracing::debug!(node = to, raft_term = vote.term, ?answer, "Asked a member to take over from the leader that this one was");
+    Some(to)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::records::{Doubt, LogIdRecord};
+
+    #[test]
+    fn the_heir_has_the_longest_log_of_the_others_and_would_win() {
+        let at = |term, index| Standing { last: Some(LogIdRecord { term, index }), doubt: None };
+        let doubtful = Standing { doubt: Some(Doubt::Tail), ..at(4, 9) };
+        for (heard, expected) in [
+            (vec![at(4, 9)], None),
+            (vec![at(4, 9), at(4, 9)], Some(2)),
+            (vec![at(4, 9), at(4, 8)], None),
+            (vec![at(4, 9), at(4, 7), at(4, 8)], Some(3)),
+            (vec![at(4, 9), at(4, 9), at(4, 9)], Some(2)),
+            (vec![at(4, 9), at(4, 9), at(5, 10)], None),
+            (vec![at(4, 9), doubtful, at(4, 9)], Some(3)),
+            (vec![doubtful, at(4, 9)], None),
+        ] {
+            assert_eq!(heir(1, 4, &[BTreeSet::from([1, 2, 3])], &(1..).zip(heard.clone()).collect()), expected, "{heard:?}");
+        }
+    }
+}
