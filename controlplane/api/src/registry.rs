@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use parking_lot::{Mutex, RwLock};
 
 use crate::custom;
-use crate::kind::{GroupResource, Kind};
+use crate::kind::{GroupResource, Kind, with_address};
 use crate::object::Object;
 
 /// The order of rows.
@@ -80,7 +80,7 @@ impl Registry {
 
     /// The row of a path's group, version and plural.
     pub fn by_resource(&self, group: &str, version: &str, plural: &str) -> Option<Arc<Kind>> {
-        let wanted = [group, plural, version];
+        let wanted = [with_address(group), plural, version];
         from(&self.rows.read(), wanted).first().filter(|row| key(row) == wanted).cloned()
     }
 
@@ -93,7 +93,8 @@ impl Registry {
     /// The row that stores this resource.
     pub fn by_storage(&self, resource: &GroupResource) -> Option<Arc<Kind>> {
         let rows = self.rows.read();
-        let mut versions = from(&rows, [&resource.group, &resource.resource, ""]).iter().take_while(|row| row.is(resource));
+        let mut versions =
+            from(&rows, [with_address(&resource.group), &resource.resource, with_address("")]).iter().take_while(|row| row.is(resource));
         versions.find(|row| row.stored_as.is_none()).cloned()
     }
 

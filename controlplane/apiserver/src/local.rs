@@ -182,10 +182,7 @@ impl Local {
         uid: &'a str,
         node: &'a str,
     ) -> BoxFuture<'a, Result<Arc<Object>, ApiError>> {
-        Box::pin(async move {
-            let target = json!({ "metadata": { "name": name, "uid": uid }, "target": { "kind": "Node", "name": node } });
-            binding::bind(&self.server, &self.ctx("create")?, namespace, name, &target).await
-        })
+        Box::pin(async move { binding::assign(&self.server, &self.ctx("create")?, namespace, name, uid, node).await })
     }
 
     /// Deletes a pod as an eviction does.

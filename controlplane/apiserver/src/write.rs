@@ -93,17 +93,21 @@ async fn create_new(
     let mut last = None;
     // new definitions all compete for names
     let mut turn = if kind.is(&DEFINITIONS) { Some(server.quota_lines.turn("~definitions").await) } else { None };
+    // a second attempt is rare, and text costs a fraction of a second tree
+    let (sent, mut value) = (encode::to_bytes(&value), Some(value));
     for tries in 0..TRIES {
         let basis = Basis::take(server, ctx, tries == 0).await?;
         let kind = &definitions::current(&server.registry, kind)?;
-        let mut object = value.clone();
+        let mut object =
+            value.take().map_or_else(|| serde_json::from_slice(&sent), Ok).map_err(|error| ApiError::internal(error.to_string()))?;
+        let may_begin = admit::namespace_lives(&basis.snapshot, kind, &object);
         if generates {
             let name = metadata::generated(metadata::text(&object, "generateName"));
             metadata::of(&mut object).insert("name".to_owned(), name.into());
         }
         let name = metadata::text(&object, "name").to_owned();
         let attempt = Attempt { server, ctx, basis: &basis, kind, seen_as: requested, applied };
-        let outcome = match admit::namespace_lives(&basis.snapshot, kind, &value) {
+        let outcome = match may_begin {
             Ok(()) => Box::pin(attempt.create(object, &uid)).await,
             Err(refusal) => Err(refusal),
         };

@@ -35,7 +35,7 @@ fn version(text: &str) -> Option<u32> {
 impl Standard {
     /// A label that makes no sense means the strictest.
     fn of(namespace: &Value, mode: &str) -> Option<Self> {
-        let label = |end: &str| namespace["metadata"]["labels"][format!("{PREFIX}{mode}{end}")].as_str();
+        let label = |end: &str| namespace["metadata"]["labels"][[PREFIX, mode, end].concat()].as_str();
         Some(Self(level(label("")?).unwrap_or(Level::Restricted), label("-version").and_then(version).unwrap_or(LATEST)))
     }
 

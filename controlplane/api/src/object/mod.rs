@@ -1,5 +1,6 @@
 //! An object is canonical JSON bytes with its hot metadata parsed once.
 
+mod binding;
 mod outline;
 mod tree;
 
@@ -15,10 +16,11 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+pub use self::binding::set_scheduled;
 pub use self::outline::PodOutline;
 pub use self::tree::forget_unused_values;
 use self::tree::{KEEPER, Tree};
-use crate::kind::{GroupResource, Kind};
+use crate::kind::{GroupResource, Kind, with_address};
 use crate::selector::LabelMarks;
 
 /// An object's `metadata.uid`.
@@ -65,8 +67,9 @@ impl ObjectKey {
     pub fn parse(bytes: &[u8]) -> Option<Self> {
         let mut parts = std::str::from_utf8(bytes).ok()?.splitn(4, '/');
         let (group, resource, namespace, name) = (parts.next()?, parts.next()?, parts.next()?, parts.next()?);
+        let group = if group.is_empty() { with_address("").into() } else { group.to_owned().into() };
         Some(Self {
-            resource: GroupResource { group: group.to_owned().into(), resource: resource.to_owned().into() },
+            resource: GroupResource { group, resource: resource.to_owned().into() },
             namespace: namespace.to_owned(),
             name: name.to_owned(),
         })

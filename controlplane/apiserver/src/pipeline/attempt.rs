@@ -9,7 +9,7 @@ use trierarch_raft::Guard;
 
 use crate::apiserver::ApiServer;
 use crate::pipeline::basis::Basis;
-use crate::pipeline::commit::{self, Companions, Expect, Outcome};
+use crate::pipeline::commit::{self, Companions, Expect, Outcome, Put};
 use crate::pipeline::review::{Review, Subject};
 use crate::pipeline::{Ctx, admit, convert, metadata, quota, validate};
 use crate::{definitions, service_ip, subresource, versions};
@@ -70,7 +70,9 @@ impl<'a> Attempt<'a> {
         if let Some(key) = admit::namespace_key(kind, &object) {
             companions.guards.insert(0, Guard::Present { key });
         }
-        commit::put_within_limit(server, ctx, kind, &mut object, Expect::Absent, companions, applied).await
+        let put = Put::within_limit(server, kind, &mut object, Expect::Absent, applied)?;
+        drop(object);
+        put.commit(server, ctx, companions).await
     }
 
     /// Stores the new state of an object that is still as `old` shows it. `old_value` is that in the version of `kind`.

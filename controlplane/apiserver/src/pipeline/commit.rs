@@ -67,6 +67,17 @@ pub async fn put_within_limit(
     companions: Companions,
     applied: bool,
 ) -> Result<Outcome, ApiError> {
+    Put::within_limit(server, kind, value, expect, applied)?.commit(server, ctx, companions).await
+}
+
+/// [`object::encode`], within the limit: see [`put_within_limit`].
+fn encode_within_limit(
+    server: &ApiServer,
+    kind: &Kind,
+    value: &mut Value,
+    expect: Expect,
+    applied: bool,
+) -> Result<(Bytes, u32), ApiError> {
     let mut encoded = object::encode(value);
     let before_bytes = if encoded.0.len() > STORED_BYTES_MAX { stored_bytes(server, kind, value, expect) } else { 0 };
     if !fits(encoded.0.len(), before_bytes) && !applied {
@@ -77,7 +88,7 @@ pub async fn put_within_limit(
         let why = format!("the object would take {} bytes, the limit is {STORED_BYTES_MAX}", encoded.0.len());
         return Err(ApiError::new(Reason::RequestEntityTooLarge, format!("Request entity too large: {why}")));
     }
-    put_encoded(server, ctx, kind, value, encoded, expect, companions).await
+    Ok(encoded)
 }
 
 /// Whether an object may be stored. One that was stored before there was a limit may stay as large as it is.
@@ -103,36 +114,58 @@ pub async fn put(
     expect: Expect,
     companions: Companions,
 ) -> Result<Outcome, ApiError> {
-    put_encoded(server, ctx, kind, value, object::encode(value), expect, companions).await
+    Put::of(server, kind, value, object::encode(value), expect).commit(server, ctx, companions).await
 }
 
-async fn put_encoded(
-    server: &ApiServer,
-    ctx: &Ctx,
-    kind: &Arc<Kind>,
-    value: &Value,
-    (stored, split): (Bytes, u32),
-    expect: Expect,
-    companions: Companions,
-) -> Result<Outcome, ApiError> {
-    let key = key_of(kind, value).to_bytes();
-    if ctx.dry_run {
-        let revision = if let Expect::At(revision) = expect { revision } else { 0 };
-        return decoded(kind, stored, split, revision).map(Outcome::Done);
+/// An object on its way into the store, without its parsed JSON: that costs less to free at once than after the wait, when no cache has it.
+pub(crate) struct Put<'a> {
+    pub(crate) kind: &'a Arc<Kind>,
+    pub(crate) key: Bytes,
+    /// As [`object::encode`] returns it.
+    pub(crate) encoded: (Bytes, u32),
+    pub(crate) terms: Vec<Bytes>,
+    pub(crate) expect: Expect,
+    pub(crate) durability: Durability,
+}
+
+impl<'a> Put<'a> {
+    /// As [`put_within_limit`] stores it.
+    pub(crate) fn within_limit(
+        server: &ApiServer,
+        kind: &'a Arc<Kind>,
+        value: &mut Value,
+        expect: Expect,
+        applied: bool,
+    ) -> Result<Self, ApiError> {
+        let encoded = encode_within_limit(server, kind, value, expect, applied)?;
+        Ok(Self::of(server, kind, value, encoded, expect))
     }
-    let op = Op::Put { key: key.clone(), value: stored.clone(), split, terms: IndexTerm::of(value) };
-    let durability = durability(server, kind, &key, expect, Some(value));
-    match transact(server, ctx, &key, op, expect, companions, durability).await? {
-        Transacted::At(revision) => {
-            if let Some(record) = server.store.view().get(&key).filter(|record| record.revision == revision)
-                && let Some(object) = object_of(&server.registry, &record)
-            {
-                return Ok(Outcome::Done(object));
-            }
-            decoded(kind, stored, split, revision).map(Outcome::Done)
+
+    fn of(server: &ApiServer, kind: &'a Arc<Kind>, value: &Value, encoded: (Bytes, u32), expect: Expect) -> Self {
+        let key = key_of(kind, value).to_bytes();
+        let durability = durability(server, kind, &key, expect, Some(value));
+        Self { kind, key, encoded, terms: IndexTerm::of(value), expect, durability }
+    }
+
+    pub(crate) async fn commit(self, server: &ApiServer, ctx: &Ctx, companions: Companions) -> Result<Outcome, ApiError> {
+        let Self { kind, key, encoded: (stored, split), terms, expect, durability } = self;
+        if ctx.dry_run {
+            let revision = if let Expect::At(revision) = expect { revision } else { 0 };
+            return decoded(kind, stored, split, revision).map(Outcome::Done);
         }
-        Transacted::Lost => Ok(Outcome::Lost),
-        Transacted::CompanionLost(index) => Ok(Outcome::CompanionLost(index)),
+        let op = Op::Put { key: key.clone(), value: stored.clone(), split, terms };
+        match transact(server, ctx, &key, op, expect, companions, durability).await? {
+            Transacted::At(revision) => {
+                if let Some(record) = server.store.view().get(&key).filter(|record| record.revision == revision)
+                    && let Some(object) = object_of(&server.registry, &record)
+                {
+                    return Ok(Outcome::Done(object));
+                }
+                decoded(kind, stored, split, revision).map(Outcome::Done)
+            }
+            Transacted::Lost => Ok(Outcome::Lost),
+            Transacted::CompanionLost(index) => Ok(Outcome::CompanionLost(index)),
+        }
     }
 }
 

@@ -1,11 +1,16 @@
 //! `binding`: a pod gets its node, once.
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
-use trierarch_api::{ApiError, GroupResource, Subresource, decode as schema_decode};
+use trierarch_api::{ApiError, GroupResource, IndexTerm, Object, ObjectKey, Subresource, decode as schema_decode, names, object};
+use trierarch_raft::Durability;
 
 use crate::apiserver::ApiServer;
 use crate::call::{Admitted, Answer};
+use crate::pipeline::commit::{Companions, Expect, Outcome, Put, STORED_BYTES_MAX};
 use crate::pipeline::{Ctx, decode, metadata};
+use crate::view::object_of;
 use crate::write::{Source, Target, update};
 
 const PODS: GroupResource = GroupResource::new("", "pods");
@@ -42,13 +47,7 @@ async fn answer(admitted: &Admitted<'_>, name: &str, binding: &Value) -> Result<
 ///
 /// # Errors
 /// 404, 409 when the pod has a node or is being deleted, 422 without a target.
-pub async fn bind(
-    server: &ApiServer,
-    ctx: &Ctx,
-    namespace: &str,
-    name: &str,
-    binding: &Value,
-) -> Result<std::sync::Arc<trierarch_api::Object>, ApiError> {
+pub async fn bind(server: &ApiServer, ctx: &Ctx, namespace: &str, name: &str, binding: &Value) -> Result<Arc<Object>, ApiError> {
     let target_kind = binding["target"]["kind"].as_str().unwrap_or_default();
     let node = binding["target"]["name"].as_str().unwrap_or_default().to_owned();
     if !target_kind.is_empty() && target_kind != "Node" {
@@ -87,40 +86,35 @@ pub async fn bind(
         for (key, value) in annotations.as_object().into_iter().flatten() {
             new["metadata"]["annotations"][key] = value.clone();
         }
-        scheduled(&mut new, &now);
+        object::set_scheduled(&mut new["status"], &now);
         Ok(new)
     };
     let target = Target { kind: &kind, namespace, name, sub: Some(Subresource::Binding) };
     Ok(update(server, ctx, &target, Source::From(&change)).await?.object)
 }
 
-/// The pod's `PodScheduled` condition becomes true.
-fn scheduled(pod: &mut Value, now: &str) {
-    if !pod["status"].is_object() {
-        pod["status"] = json!({});
+/// [`bind`] for this master's scheduler. Of the steps of an update none has a say in its usual case.
+pub(crate) async fn assign(
+    server: &ApiServer,
+    ctx: &Ctx,
+    namespace: &str,
+    name: &str,
+    uid: &str,
+    node: &str,
+) -> Result<Arc<Object>, ApiError> {
+    let key = ObjectKey::bytes_of(&PODS, namespace, name);
+    if let Some(record) = server.store.view().get(&key).filter(|_| names::dns_subdomain(node).is_empty())
+        && let Some(pod) = object_of(&server.registry, &record).filter(|pod| pod.uid.0 == uid)
+        && let Some(encoded) = pod.encode_bound(node, &ctx.now.to_string()).filter(|(stored, _)| stored.len() <= STORED_BYTES_MAX)
+    {
+        let mut terms = [&record.terms[..], &[IndexTerm::Node(node.to_owned()).to_bytes()]].concat();
+        terms.sort();
+        let put = Put { kind: &pod.kind, key, encoded, terms, expect: Expect::At(record.revision), durability: Durability::Disk };
+        if let Outcome::Done(bound) = put.commit(server, ctx, Companions::default()).await? {
+            pod.forget_value();
+            return Ok(bound);
+        }
     }
-    let mut conditions: Vec<Value> = pod["status"]["conditions"].as_array().cloned().unwrap_or_default();
-    let condition = json!({ "type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now });
-    match conditions.iter_mut().find(|condition| condition["type"] == "PodScheduled") {
-        Some(found) if found["status"] == "True" => {}
-        Some(found) => *found = condition,
-        None => conditions.push(condition),
-    }
-    pod["status"]["conditions"] = json!(conditions);
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_bound_pod_says_that_it_is_scheduled() {
-        let mut pod = json!({"status": {"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]}});
-        scheduled(&mut pod, "2026-01-01T00:00:00Z");
-        assert_eq!(pod["status"]["conditions"][0]["status"], "True");
-        assert!(pod["status"]["conditions"][0]["reason"].is_null());
-        let mut fresh = json!({});
-        scheduled(&mut fresh, "2026-01-01T00:00:00Z");
-        assert_eq!(fresh["status"]["conditions"].as_array().map(Vec::len), Some(1));
-    }
+    let binding = json!({ "metadata": { "name": name, "uid": uid }, "target": { "kind": "Node", "name": node } });
+    Box::pin(bind(server, ctx, namespace, name, &binding)).await
 }

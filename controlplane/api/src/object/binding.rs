@@ -1,0 +1,88 @@
+//! A pod gets its node. That changes two small places, so its stored bytes are edited, not parsed and written again.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use serde_json::value::{RawValue, to_raw_value};
+use serde_json::{Value, json};
+
+use super::{Member, Object, read, write_json};
+
+/// The `PodScheduled` condition in a pod's status becomes true.
+pub fn set_scheduled(status: &mut Value, now: &str) {
+    if !status.is_object() {
+        *status = json!({});
+    }
+    let mut conditions = if let Value::Array(conditions) = status["conditions"].take() { conditions } else { Vec::new() };
+    let condition = json!({ "type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": now });
+    match conditions.iter_mut().find(|condition| condition["type"] == "PodScheduled") {
+        Some(found) if found["status"] == "True" => {}
+        Some(found) => *found = condition,
+        None => conditions.push(condition),
+    }
+    status["conditions"] = conditions.into();
+}
+
+impl Object {
+    /// What [`super::encode`] would write for this pod on a node. `None` unless it simply waits for one.
+    pub fn encode_bound(&self, node: &str, now: &str) -> Option<(Bytes, u32)> {
+        let [_, spec_at, status_at] = self.members.clone().map(|place| place.start as usize..place.end as usize);
+        let mut spec: BTreeMap<&str, &RawValue> = serde_json::from_slice(self.member(Member::Spec)).ok()?;
+        let node = to_raw_value(node).ok()?;
+        if spec.insert("nodeName", &node).is_some() || spec.contains_key("schedulingGates") || self.deletion_timestamp.is_some() {
+            return None;
+        }
+        let mut status = read(self.member(Member::Status));
+        set_scheduled(&mut status, now);
+        let mut out = Vec::with_capacity(self.stored.len() + 512);
+        out.extend_from_slice(self.stored.get(..spec_at.start)?);
+        write_json(&mut out, &spec);
+        // a pod without a status has no such range
+        out.extend_from_slice(self.stored.get(spec_at.end..status_at.start)?);
+        write_json(&mut out, &status);
+        out.extend_from_slice(self.stored.get(status_at.end..)?);
+        // `metadata` comes before both
+        Some((out.into(), self.split))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::Kind;
+
+    const NOW: &str = "2026-01-01T00:00:00Z";
+
+    fn bound(pod: &Value) -> Option<(Bytes, u32)> {
+        Object::from_value(Arc::new(Kind::namespaced("", "v1", "Pod", "pods", "pod")), pod, 1).unwrap().encode_bound("n\"", NOW)
+    }
+
+    #[test]
+    fn a_bound_pod_says_once_that_it_is_scheduled() {
+        let scheduled = json!({"type": "PodScheduled", "status": "True", "lastProbeTime": null, "lastTransitionTime": NOW});
+        let refused = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
+        for (before, after) in [(json!(null), json!([scheduled])), (json!([refused, {"type": "X"}]), json!([scheduled, {"type": "X"}]))] {
+            let spec = json!({"containers": [{"nodeName": "ä"}], "priority": 1});
+            let mut pod =
+                json!({"metadata": {"name": "p", "uid": "u"}, "spec": spec, "status": {"conditions": before, "phase": "Pending"}});
+            let found = bound(&pod);
+            (pod["spec"]["nodeName"], pod["status"]["conditions"]) = (json!("n\""), after);
+            assert_eq!(found, Some(super::super::encode(&pod)));
+        }
+    }
+
+    #[test]
+    fn only_a_pod_that_waits_is_bound() {
+        for pod in [
+            json!({"metadata": {}, "spec": {"nodeName": "n"}, "status": {}}),
+            json!({"metadata": {}, "spec": {"schedulingGates": [{"name": "g"}]}, "status": {}}),
+            json!({"metadata": {"deletionTimestamp": NOW}, "spec": {}, "status": {}}),
+            json!({"metadata": {}, "spec": {}}),
+            json!({"metadata": {}, "status": {}}),
+        ] {
+            assert_eq!(bound(&pod), None, "{pod}");
+        }
+    }
+}
