@@ -11,7 +11,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use trierarch_api::selector::LabelMarks;
-use trierarch_api::{ApiError, FieldSelector, IndexTerm, Kind, LabelSelector, Object, ObjectKey, Path, Problems, Snapshot as _};
+use trierarch_api::{ApiError, FieldSelector, IndexTerm, Kind, LabelSelector, Object, ObjectKey, Path, Problems, Registry, Snapshot as _};
 use trierarch_raft::{Record, StoreError};
 
 use crate::call::{Admitted, Answer};
@@ -84,9 +84,26 @@ impl Selection {
             })
     }
 
+    /// The records that it takes. Each step is made for a few dozen at once: none of them is in a cache, and so the processor waits for them together.
+    fn among<'a>(&self, registry: &Registry, records: impl Iterator<Item = &'a Arc<Record>>) -> impl Iterator<Item = &'a Arc<Record>> {
+        const AT_ONCE: usize = 64;
+        let mut records = records.fuse();
+        let some = std::iter::from_fn(move || Some(Vec::from_iter(records.by_ref().take(AT_ONCE))).filter(|some| !some.is_empty()));
+        some.flat_map(move |some| {
+            let mut objects = Vec::with_capacity(some.len());
+            objects.extend(some.into_iter().filter_map(|record| Some((record, object_in(registry, record)?))));
+            objects.retain(|(_, object)| self.marks.may_be_on(object));
+            objects.into_iter().filter(|(_, object)| self.matches(object)).map(|(record, _)| record)
+        })
+    }
+
     /// The only name it can take, if there is only one.
     pub fn name(&self) -> Option<&str> {
         self.fields.exact("metadata.name")
+    }
+
+    fn has_one_field_only(&self) -> bool {
+        self.labels.is_everything() && self.fields.terms().len() == 1
     }
 
     fn node(&self) -> Option<&str> {
@@ -366,6 +383,10 @@ impl Question {
             (Some(past), _, _) => Box::new(past.iter().filter(is_later)),
             (None, Some(one), _) => Box::new(one.iter()),
             (None, None, Some(term)) => Box::new(view.by_term(term, prefix).filter(is_later)),
+            // counting takes no look at them
+            (None, None, None) if *limit == 0 && records_max < usize::MAX && view.range(prefix, after).nth(records_max).is_some() => {
+                return None;
+            }
             (None, None, None) => view.range(prefix, after),
         };
         let looked_at = Cell::new(0_usize);
@@ -374,8 +395,9 @@ impl Question {
             looked_at.get() <= records_max
         });
         let all = selection.is_everything();
-        let registry = &server.registry;
-        let mut wanted = records.filter(|record| all || object_in(registry, record).is_some_and(|object| selection.matches(object)));
+        let index_decides = term.is_some() && kind.is_pods() && selection.has_one_field_only();
+        let mut wanted: Box<dyn Iterator<Item = &Arc<Record>>> =
+            if all || index_decides { Box::new(records) } else { Box::new(selection.among(&server.registry, records)) };
         let items: Vec<Arc<Record>> = wanted.by_ref().take(if *limit == 0 { usize::MAX } else { *limit }).cloned().collect();
         let (more, remaining) = if *limit == 0 || items.len() < *limit {
             (false, None)

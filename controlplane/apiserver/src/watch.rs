@@ -278,6 +278,9 @@ impl Watch {
             if piece.is_empty() && self.events.is_empty() {
                 return self.queue.push_back(line);
             }
+            if piece.is_empty() && line.len() < ALONE_BYTES_MIN {
+                piece.reserve((line.len() * (1 + self.events.len())).min(PIECE_BYTES + line.len()));
+            }
             self.add(&mut piece, line);
         }
         self.gather(&mut piece);

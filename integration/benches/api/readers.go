@@ -51,6 +51,8 @@ func (w *watching) close() {
 func (s *server) list(path, query, media string) []float64 {
 	c := s.connect()
 	defer c.Close()
+	// the server ends its handshake after the client
+	c.call("GET", "/version", plain, nil)
 	begin, before := time.Now(), s.cpu()
 	response := c.open("GET", path+"?"+query, media, nil)
 	first := time.Since(begin)

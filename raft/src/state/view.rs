@@ -63,8 +63,13 @@ impl View {
             Some(after) if after >= prefix => Bound::Excluded(after),
             _ => Bound::Included(prefix),
         };
-        let records = self.records.range::<(Bound<&[u8]>, Bound<&[u8]>), [u8]>((start, Bound::Unbounded));
-        Box::new(records.take_while(move |(key, _)| key.starts_with(prefix)).map(|(_, record)| record))
+        let upto = |end| self.records.range::<(Bound<&[u8]>, Bound<&[u8]>), [u8]>((start, end));
+        if !upto(Bound::Unbounded).next().is_some_and(|(key, _)| key.starts_with(prefix)) {
+            return Box::new(std::iter::empty());
+        }
+        // the end is found once: a look at each key would be a miss of the cache
+        let end = end_of(prefix);
+        Box::new(upto(end.as_deref().map_or(Bound::Unbounded, Bound::Excluded)).map(|(_, record)| record))
     }
 
     /// How many keys start with `prefix`.
@@ -107,6 +112,12 @@ impl View {
             }
         }
     }
+}
+
+/// The first key behind all that start with `prefix`, if there can be one.
+fn end_of(prefix: &[u8]) -> Option<Vec<u8>> {
+    let (last, before) = prefix.get(..=prefix.iter().rposition(|byte| *byte < u8::MAX)?)?.split_last()?;
+    Some([before, &[last + 1]].concat())
 }
 
 impl fmt::Debug for View {
