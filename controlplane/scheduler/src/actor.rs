@@ -54,7 +54,7 @@ impl Scheduler {
         let arbiter = Arbiter::new();
         let (ready, started) = oneshot::channel();
         arbiter.spawn(async move {
-            let core = Core::new(config);
+            let core = Core::lean(config);
             let actor = Self { core, cluster, clock, in_flight: 0, timer: None, again: false, events: 0 }.start();
             if ready.send(actor).is_err() {
                 tracing::debug!("Nobody waited for the scheduler to start");

@@ -8,7 +8,7 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::{GroupResource, Object, ObjectKey, Snapshot, volumes};
 
 use crate::cluster::PodId;
-use crate::filters::Refusal;
+use crate::filters::{Refusal, fits};
 use crate::nominations::Nominations;
 use crate::place::{Placement, Search};
 use crate::pod::PodInfo;
@@ -73,6 +73,8 @@ pub struct Core {
     volumes: Volumes,
     /// Waiting pods that have claims, by uid: they are tried at once when one of those changes.
     claiming: BTreeMap<String, Arc<PodInfo>>,
+    /// Whether callers of [`Core::nodes`] find [`PodInfo::labels`] of placed pods filled.
+    shows_labels: bool,
 }
 
 impl Core {
@@ -89,7 +91,13 @@ impl Core {
             nominated: Nominations::default(),
             volumes: Volumes::default(),
             claiming: BTreeMap::new(),
+            shows_labels: true,
         }
+    }
+
+    /// One that keeps no copy of the labels of placed pods.
+    pub(crate) fn lean(config: Config) -> Self {
+        Self { shows_labels: false, ..Self::new(config) }
     }
 
     /// Forgets everything but what is assumed or nominated, and looks at the whole cluster.
@@ -120,7 +128,7 @@ impl Core {
     pub fn changed(&mut self, change: &Change, now: Timestamp) {
         let (old, new) = (change.old.as_deref(), change.new.as_deref());
         if change.resource == PODS {
-            self.pod_changed(old, new, now);
+            self.pod_changed(old, change.new.as_ref(), now);
         } else if change.resource == NODES {
             match (old, new) {
                 (_, Some(node)) => {
@@ -151,49 +159,76 @@ impl Core {
         }
     }
 
-    fn pod_changed(&mut self, old: Option<&Object>, new: Option<&Object>, now: Timestamp) {
+    fn pod_changed(&mut self, old: Option<&Object>, new: Option<&Arc<Object>>, now: Timestamp) {
         // a pod of the same name that came later is another one
         let (same, gone) = if old.map(|old| &old.uid) == new.map(|new| &new.uid) { (old, None) } else { (None, old) };
         if let Some(gone) = gone {
-            self.forget(&PodId::of(gone), now);
+            self.forget(gone, now);
         }
         let Some(pod) = new else { return };
         let outline = pod.pod();
         if outline.is_finished() || (outline.node.is_empty() && pod.deletion_timestamp.is_some()) {
-            self.forget(&PodId::of(pod), now);
+            self.forget(pod, now);
         } else if !outline.node.is_empty() {
             self.placed_pod_changed(same, pod, now);
         } else if outline.scheduler == self.config.scheduler_name && !self.assumed.contains_key(&pod.uid.0) {
-            let pod = Arc::new(PodInfo::of(pod));
+            let (uid, pod) = (&pod.uid.0, Arc::new(PodInfo::of(pod)));
             if pod.gated && old.is_none() {
                 self.gates_to_tell.push(Arc::clone(&pod));
             }
             self.claiming.entry(pod.id.uid.clone()).and_modify(|known| *known = Arc::clone(&pod));
             self.queue.upsert(pod, now);
+            self.hurry(uid);
         }
     }
 
-    fn placed_pod_changed(&mut self, old: Option<&Object>, pod: &Object, now: Timestamp) {
+    /// A pod whose victims have left need not wait out its back-off. Its status must name the node: that is the last write of its refusal, which
+    /// must not come after the binding.
+    fn hurry(&mut self, uid: &str) {
+        let Some((node, pod)) = self.nominated.new_for(uid).zip(self.queue.backing_off(uid)) else { return };
+        let Some(row) = self.nodes.index(node).map(|index| &self.nodes.rows()[index]) else { return };
+        let mut others = row.requested.clone();
+        others.remove(&pod.request);
+        if pod.nominated.as_deref() == Some(node) && fits(&pod.request, &row.allocatable, &others) {
+            self.queue.activate(uid);
+        }
+    }
+
+    fn placed_pod_changed(&mut self, old: Option<&Object>, pod: &Arc<Object>, now: Timestamp) {
         let id = PodId::of(pod);
         self.queue.remove(&id.uid);
         self.nominated.remove(&id.uid, &mut self.nodes);
         self.claiming.remove(&id.uid);
         let (was_assumed, was_placed) = (self.assumed.remove(&id.uid).is_some(), self.nodes.is_placed(&id));
-        if !was_placed || was_assumed || old.is_none_or(|old| counts_otherwise(old, pod)) {
-            self.nodes.place(&pod.pod().node, Arc::new(PodInfo::of(pod).into_placed()));
+        // by what was counted, not by `old`: after a look at everything, changes come that it has shown already
+        let has_other_labels = self.nodes.labels().are_other_than(pod);
+        let is_other = !was_placed || was_assumed || has_other_labels || old.is_none_or(|old| counts_otherwise(old, pod));
+        if is_other {
+            self.nodes.unplace(&id);
+        }
+        self.nodes.labels_mut().set(pod);
+        if is_other {
+            let mut info = PodInfo::of(pod).into_placed();
+            if !self.shows_labels {
+                info.labels = BTreeMap::new();
+            }
+            self.nodes.place(&pod.pod().node, Arc::new(info));
         }
         if !was_placed || old.is_some_and(|old| old.labels != pod.labels) {
             self.queue.hope(Hope::PodCame, now);
         }
     }
 
-    fn forget(&mut self, id: &PodId, now: Timestamp) {
+    fn forget(&mut self, pod: &Object, now: Timestamp) {
+        let id = &PodId::of(pod);
         self.claiming.remove(&id.uid);
         self.queue.remove(&id.uid);
         self.assumed.remove(&id.uid);
         if self.nominated.remove(&id.uid, &mut self.nodes) || self.nodes.unplace(id) {
             self.queue.hope(Hope::PodLeft, now);
+            self.nominated.on(&pod.pod().node, &self.nodes).iter().for_each(|uid| self.hurry(uid));
         }
+        self.nodes.labels_mut().remove(&id.uid);
     }
 
     /// What to write next, if a pod can be tried now.

@@ -10,6 +10,7 @@ pub mod core;
 pub mod filters;
 mod nominations;
 pub mod place;
+mod placed_labels;
 pub mod pod;
 pub mod preempt;
 pub mod queue;

@@ -30,6 +30,17 @@ impl Nominations {
         true
     }
 
+    /// Where room is kept for a pod that did not say so itself when that was decided.
+    pub(crate) fn new_for(&self, uid: &str) -> Option<&str> {
+        self.by_uid.get(uid).filter(|(node, pod)| pod.nominated.as_ref() != Some(node)).map(|(node, _)| node.as_str())
+    }
+
+    /// Those for whom room is kept on a node.
+    pub(crate) fn on(&self, node: &str, nodes: &Nodes) -> Vec<String> {
+        let row = nodes.index(node).filter(|_| !self.by_uid.is_empty()).map(|index| &nodes.rows()[index]);
+        row.iter().flat_map(|row| &row.pods).filter(|pod| pod.node.is_none()).map(|pod| pod.id.uid.clone()).collect()
+    }
+
     /// Frees the room that this pod may take. Returns whose it was, for [`Nominations::restore`].
     pub(crate) fn lift_for(&self, pod: &PodInfo, nodes: &mut Nodes) -> Vec<String> {
         let lower = self.by_priority.range(..(pod.priority, String::new())).map(|(_, uid)| uid);

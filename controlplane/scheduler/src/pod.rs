@@ -9,6 +9,7 @@ use trierarch_api::selector::LabelSelector;
 
 use crate::cluster::PodId;
 use crate::filters::Refusal;
+use crate::placed_labels::PlacedLabels;
 use crate::resources::{Resources, pod_request};
 
 /// What the scheduler knows of a pod.
@@ -150,7 +151,16 @@ pub struct PodTerm {
 impl PodTerm {
     /// Whether a pod is one of those meant.
     pub fn matches(&self, pod: &PodInfo) -> bool {
-        (self.all_namespaces || self.namespaces.contains(&pod.id.namespace)) && self.selector.matches(&pod.labels)
+        self.reaches(pod) && self.selector.matches(&pod.labels)
+    }
+
+    /// [`PodTerm::matches`] for a pod on a node.
+    pub(crate) fn matches_placed(&self, pod: &PodInfo, labels: &PlacedLabels) -> bool {
+        self.reaches(pod) && self.selector.matches(labels.of(pod))
+    }
+
+    fn reaches(&self, pod: &PodInfo) -> bool {
+        self.all_namespaces || self.namespaces.contains(&pod.id.namespace)
     }
 }
 

@@ -168,6 +168,11 @@ impl Queue {
         self.entries.contains_key(uid)
     }
 
+    /// A pod that waits out its back-off.
+    pub(crate) fn backing_off(&self, uid: &str) -> Option<&PodInfo> {
+        self.entries.get(uid).filter(|entry| matches!(entry.place, Place::Backoff(_))).map(|entry| &*entry.pod)
+    }
+
     /// Whether none waits.
     pub fn is_empty(&self) -> bool {
         self.entries.is_empty()
@@ -208,7 +213,8 @@ impl Queue {
         }
     }
 
-    fn activate(&mut self, uid: &str) {
+    /// It is tried as soon as its turn comes, unless gates hold it back.
+    pub(crate) fn activate(&mut self, uid: &str) {
         self.leave(uid);
         let Some(entry) = self.entries.get_mut(uid) else { return };
         if entry.pod.gated {

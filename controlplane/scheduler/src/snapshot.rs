@@ -7,6 +7,7 @@ use serde_json::Value;
 use trierarch_api::Object;
 
 use crate::cluster::PodId;
+use crate::placed_labels::PlacedLabels;
 use crate::pod::{HostPort, PodInfo};
 use crate::resources::Resources;
 use crate::topology::{Counts, Index, Sort};
@@ -107,6 +108,7 @@ pub struct Nodes {
     /// Pods on nodes with preferred affinity or anti-affinity, or required affinity.
     opinionated: usize,
     index: Index,
+    labels: PlacedLabels,
 }
 
 impl Nodes {
@@ -139,8 +141,17 @@ impl Nodes {
     pub fn prepare(&mut self, pod: &PodInfo) {
         let asks = !pod.away.is_empty() || pod.spread.iter().any(|spread| spread.hard);
         if asks || self.has_anti_affinity() {
-            self.index.prepare(pod, &self.rows);
+            self.index.prepare(pod, &self.rows, &self.labels);
         }
+    }
+
+    pub(crate) fn labels(&self) -> &PlacedLabels {
+        &self.labels
+    }
+
+    /// A pod's labels are counted while it is placed: they must not change meanwhile.
+    pub(crate) fn labels_mut(&mut self) -> &mut PlacedLabels {
+        &mut self.labels
     }
 
     pub(crate) fn members(&self, sort: &Sort) -> Option<Counts<'_>> {
@@ -179,7 +190,7 @@ impl Nodes {
         self.placed.insert(pod.id.uid.clone(), index);
         self.anti_affine += usize::from(!pod.away.is_empty());
         self.opinionated += usize::from(!pod.prefers.is_empty() || !pod.near.is_empty());
-        self.index.count(&pod, index, &self.rows, 1);
+        self.index.count(&pod, index, &self.rows, &self.labels, 1);
         self.rows[index].add(pod);
     }
 
@@ -189,7 +200,7 @@ impl Nodes {
         if let Some(pod) = self.rows[index].remove(id) {
             self.anti_affine -= usize::from(!pod.away.is_empty());
             self.opinionated -= usize::from(!pod.prefers.is_empty() || !pod.near.is_empty());
-            self.index.count(&pod, index, &self.rows, -1);
+            self.index.count(&pod, index, &self.rows, &self.labels, -1);
         }
         if !self.rows[index].present && self.rows[index].pods.is_empty() {
             self.drop_row(index);

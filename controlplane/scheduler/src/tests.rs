@@ -25,7 +25,7 @@ struct World {
 impl World {
     fn new() -> Self {
         let now = Timestamp::from_second(1_800_000_000).unwrap();
-        Self { registry: Registry::with_builtins(), core: Core::new(Config::default()), now, revision: 0 }
+        Self { registry: Registry::with_builtins(), core: Core::lean(Config::default()), now, revision: 0 }
     }
 
     fn object(&mut self, resource: &GroupResource, value: &Value) -> Arc<Object> {
@@ -212,6 +212,58 @@ fn the_more_important_pod_is_first_and_a_gated_one_waits() {
     let open = world.object(&PODS, &value);
     world.tell(PODS, Some(gated), Some(open));
     assert_eq!(world.bound_to(), "a");
+}
+
+#[test]
+fn a_pod_is_bound_as_soon_as_its_victims_have_left_and_its_status_names_the_node() {
+    for order in [["v1", "v2", "status"], ["v1", "status", "v2"], ["status", "v2", "v1"]] {
+        let mut world = World::new();
+        world.add_node(&node("a", "1"));
+        let victims = ["v1", "v2"].map(|name| world.add_pod(&pod(name, json!({"nodeName": "a"}))));
+        let mut wanted = pod("important", json!({"priority": 100, "containers": [{"resources": {"requests": {"cpu": "1"}}}]}));
+        let waiting = world.add_pod(&wanted);
+        world.message();
+        wanted["status"] = json!({"nominatedNodeName": "a"});
+        let nominated = world.object(&PODS, &wanted);
+        for step in order {
+            assert!(world.next().is_none(), "before {step} of {order:?}");
+            match victims.iter().find(|victim| victim.name == step) {
+                Some(victim) => world.remove_pod(victim),
+                None => world.tell(PODS, Some(Arc::clone(&waiting)), Some(Arc::clone(&nominated))),
+            }
+        }
+        assert_eq!(world.bound_to(), "a", "{order:?}");
+    }
+}
+
+#[test]
+fn a_placed_pod_counts_by_its_newest_labels_and_only_its_newest_object_is_kept() {
+    for mut world in [World::new(), World { core: Core::new(Config::default()), ..World::new() }] {
+        world.add_node(&node("a", "4"));
+        let mut value = pod("there", json!({"nodeName": "a"}));
+        let mut there = world.add_pod(&value);
+        let term = json!({"labelSelector": {"matchLabels": {"app": "web"}}, "topologyKey": "kubernetes.io/hostname"});
+        world.add_pod(&pod("shy", json!({"affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [term]}}})));
+        assert!(world.message().contains("anti-affinity"));
+        for (member, now) in [("status", json!({"phase": "Running"})), ("metadata", json!({"namespace": "default", "uid": "pod-there"}))] {
+            value[member] = now;
+            let changed = world.object(&PODS, &value);
+            world.tell(PODS, Some(Arc::clone(&there)), Some(Arc::clone(&changed)));
+            assert_eq!(Arc::strong_count(&std::mem::replace(&mut there, changed)), 1, "{member}");
+        }
+        world.add_node(&node("too-small", "0"));
+        world.now = world.now.checked_add(jiff::SignedDuration::from_secs(2)).unwrap();
+        assert_eq!(world.bound_to(), "a");
+        world.remove_pod(&there);
+        assert_eq!(Arc::strong_count(&there), 1);
+    }
+}
+
+#[test]
+fn callers_see_the_labels_of_placed_pods() {
+    let mut world = World { core: Core::new(Config::default()), ..World::new() };
+    let placed = world.add_pod(&pod("there", json!({"nodeName": "a"})));
+    assert_eq!(world.core.nodes().rows()[0].pods[0].labels, placed.labels);
 }
 
 #[test]

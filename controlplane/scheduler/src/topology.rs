@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use trierarch_api::selector::LabelSelector;
 
+use crate::placed_labels::PlacedLabels;
 use crate::pod::{PodInfo, PodTerm, Spread};
 use crate::snapshot::NodeRow;
 
@@ -80,10 +81,10 @@ impl Sort {
         }
     }
 
-    fn matches(&self, pod: &PodInfo) -> bool {
+    fn matches(&self, pod: &PodInfo, labels: &PlacedLabels) -> bool {
         (self.deleting_too || !pod.deleting)
             && self.namespaces.as_ref().is_none_or(|namespaces| namespaces.contains(&pod.id.namespace))
-            && self.selector.matches(&pod.labels)
+            && self.selector.matches(labels.of(pod))
     }
 }
 
@@ -105,7 +106,7 @@ impl Index {
     }
 
     /// Makes sure that what a pod's rules ask for is counted.
-    pub(crate) fn prepare(&mut self, pod: &PodInfo, rows: &[NodeRow]) {
+    pub(crate) fn prepare(&mut self, pod: &PodInfo, rows: &[NodeRow], labels: &PlacedLabels) {
         if !self.built {
             self.forget();
             self.built = true;
@@ -129,7 +130,7 @@ impl Index {
             let mut counts = vec![0; topology.numbers.len()];
             for (index, row) in rows.iter().enumerate().filter(|(_, row)| !row.pods.is_empty()) {
                 if let Some(domain) = topology.domain(index) {
-                    let members = row.pods.iter().filter(|other| sort.matches(other)).count();
+                    let members = row.pods.iter().filter(|other| sort.matches(other, labels)).count();
                     counts[domain] += i64::try_from(members).unwrap_or(i64::MAX);
                 }
             }
@@ -138,14 +139,14 @@ impl Index {
     }
 
     /// A pod came to (1) or left (-1) a row.
-    pub(crate) fn count(&mut self, pod: &PodInfo, row: usize, rows: &[NodeRow], change: i64) {
+    pub(crate) fn count(&mut self, pod: &PodInfo, row: usize, rows: &[NodeRow], labels: &PlacedLabels, change: i64) {
         if !self.built {
             return;
         }
         for (sort, counts) in &mut self.members {
             let domain = self.topologies.get(&sort.topology_key).and_then(|topology| topology.domain(row));
             if let Some(count) = domain.and_then(|domain| counts.get_mut(domain))
-                && sort.matches(pod)
+                && sort.matches(pod, labels)
             {
                 *count += change;
             }

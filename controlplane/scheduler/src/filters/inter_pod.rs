@@ -58,7 +58,7 @@ fn near<'a>(pod: &PodInfo, nodes: &'a Nodes) -> Vec<HashMap<&'a str, i64>> {
         return domains;
     }
     for row in nodes.rows() {
-        let friends = row.pods.iter().filter(|other| pod.near.iter().all(|term| term.matches(other))).count();
+        let friends = row.pods.iter().filter(|other| pod.near.iter().all(|term| term.matches_placed(other, nodes.labels()))).count();
         if friends == 0 {
             continue;
         }

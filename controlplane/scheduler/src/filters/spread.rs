@@ -50,7 +50,7 @@ impl<'a> Domains<'a> {
                 let (least, domains, counts) = match &kept {
                     Some(kept) => (kept[index].least(), kept[index].domains(), Source::Kept(kept[index])),
                     None => {
-                        let counts = count(spread, pod, nodes.rows(), &keys);
+                        let counts = count(spread, pod, nodes, &keys);
                         let domains = i64::try_from(counts.len()).unwrap_or(i64::MAX);
                         (counts.values().copied().min().unwrap_or(0), domains, Source::Counted(counts))
                     }
@@ -84,23 +84,23 @@ impl<'a> Domains<'a> {
     }
 }
 
-fn count<'a>(spread: &Spread, pod: &PodInfo, rows: &'a [NodeRow], keys: &[&str]) -> HashMap<&'a str, i64> {
+fn count<'a>(spread: &Spread, pod: &PodInfo, nodes: &'a Nodes, keys: &[&str]) -> HashMap<&'a str, i64> {
     let mut counts = HashMap::new();
-    for row in rows.iter().filter(|row| row.present && keys.iter().all(|key| row.labels.contains_key(*key))) {
+    for row in nodes.rows().iter().filter(|row| row.present && keys.iter().all(|key| row.labels.contains_key(*key))) {
         if (spread.honour_affinity && !matches_required(pod, row)) || (spread.honour_taints && untolerated(pod, row)) {
             continue;
         }
-        *counts.entry(row.labels[&spread.topology_key].as_str()).or_default() += matching(spread, pod, row);
+        *counts.entry(row.labels[&spread.topology_key].as_str()).or_default() += matching(spread, pod, row, nodes);
     }
     counts
 }
 
 /// Pods on a node that a constraint counts.
-pub(crate) fn matching(spread: &Spread, pod: &PodInfo, row: &NodeRow) -> i64 {
+pub(crate) fn matching(spread: &Spread, pod: &PodInfo, row: &NodeRow, nodes: &Nodes) -> i64 {
     let count = row
         .pods
         .iter()
-        .filter(|other| !other.deleting && other.id.namespace == pod.id.namespace && spread.selector.matches(&other.labels))
+        .filter(|other| !other.deleting && other.id.namespace == pod.id.namespace && spread.selector.matches(nodes.labels().of(other)))
         .count();
     i64::try_from(count).unwrap_or(i64::MAX)
 }

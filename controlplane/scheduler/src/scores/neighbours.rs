@@ -22,7 +22,7 @@ pub(super) fn prepare(pod: &PodInfo, nodes: &Nodes, candidates: &[usize], raw: &
             }
         };
         for other in &row.pods {
-            for (weight, term) in pod.prefers.iter().filter(|(_, term)| term.matches(other)) {
+            for (weight, term) in pod.prefers.iter().filter(|(_, term)| term.matches_placed(other, nodes.labels())) {
                 add(term, *weight);
             }
             for (weight, term) in other.prefers.iter().filter(|(_, term)| term.matches(pod)) {

@@ -26,7 +26,7 @@ pub(super) fn prepare(pod: &PodInfo, nodes: &Nodes, candidates: &[usize], raw: &
         let mut domains: HashMap<&str, i64> = HashMap::new();
         for row in nodes.rows() {
             if let Some(domain) = row.labels.get(&spread.topology_key) {
-                *domains.entry(domain).or_default() += matching(spread, pod, row);
+                *domains.entry(domain).or_default() += matching(spread, pod, row, nodes);
             }
         }
         // a node outside every domain is as bad as the most crowded one

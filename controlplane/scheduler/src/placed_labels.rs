@@ -1,0 +1,56 @@
+//! The labels of pods on nodes, read from their objects: a copy takes 700 bytes however few they are, and there is one for every pod of the cluster.
+
+use std::borrow::Borrow;
+use std::collections::{BTreeMap, HashSet};
+use std::hash::{Hash, Hasher};
+use std::sync::Arc;
+
+use trierarch_api::Object;
+
+use crate::pod::PodInfo;
+
+/// The newest object of each pod whose [`PodInfo`] has left its labels out.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct PlacedLabels(HashSet<ByUid>);
+
+impl PlacedLabels {
+    pub(crate) fn of<'a>(&'a self, pod: &'a PodInfo) -> &'a BTreeMap<String, String> {
+        let object = if pod.labels.is_empty() { self.0.get(pod.id.uid.as_str()) } else { None };
+        object.map_or(&pod.labels, |object| &object.0.labels)
+    }
+
+    pub(crate) fn are_other_than(&self, pod: &Object) -> bool {
+        self.0.get(pod.uid.0.as_str()).is_none_or(|known| known.0.labels != pod.labels)
+    }
+
+    pub(crate) fn set(&mut self, pod: &Arc<Object>) {
+        self.0.replace(ByUid(Arc::clone(pod)));
+    }
+
+    pub(crate) fn remove(&mut self, uid: &str) {
+        self.0.remove(uid);
+    }
+}
+
+#[derive(Clone, Debug)]
+struct ByUid(Arc<Object>);
+
+impl Borrow<str> for ByUid {
+    fn borrow(&self) -> &str {
+        &self.0.uid.0
+    }
+}
+
+impl Hash for ByUid {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        self.0.uid.0.as_str().hash(state);
+    }
+}
+
+impl PartialEq for ByUid {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.uid == other.0.uid
+    }
+}
+
+impl Eq for ByUid {}
