@@ -35,6 +35,7 @@ pub mod garbage_collector;
 mod history;
 mod job;
 mod keys;
+mod listed_once;
 pub mod manager;
 mod names;
 pub mod namespace;

@@ -10,6 +10,7 @@ use trierarch_api::ObjectKey;
 use crate::clock::Clock;
 use crate::cluster::{Cluster, Notice};
 use crate::events::Recorders;
+use crate::listed_once::ListedOnce;
 use crate::runner::{Controller, Runner, Running, SharedQueue, Stop};
 
 /// So many changes are looked at with one snapshot.
@@ -114,7 +115,8 @@ async fn dispatch(
                 return;
             },
         }
-        let view = cluster.snapshot();
+        let snapshot = cluster.snapshot();
+        let view = ListedOnce::new(&*snapshot);
         for notice in notices.drain(..) {
             let Notice::Changed(change) = notice else {
                 wake_all(&*cluster, &running);
@@ -122,7 +124,7 @@ async fn dispatch(
             };
             for running in &running {
                 let mut keys = Vec::new();
-                running.controller.wake(&change, &*view, &mut keys);
+                running.controller.wake(&change, &view, &mut keys);
                 running.wake(keys);
             }
         }

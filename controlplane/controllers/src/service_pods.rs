@@ -95,13 +95,12 @@ pub(crate) fn target(pod: &Object) -> Value {
 /// The Services that a change of a pod concerns: those that select it now, or did.
 pub(crate) fn wake_services(change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
     let (old, new) = (change.old.as_ref(), change.new.as_ref());
-    if let (Some(old), Some(new)) = (old, new)
-        && !pod_matters(old, new)
-    {
+    let services = new.or(old).map(|any| view.list(&SERVICES, Some(&any.namespace))).unwrap_or_default();
+    // whether it matters may take parsing the pod twice
+    if services.is_empty() || old.zip(new).is_some_and(|(old, new)| !pod_matters(old, new)) {
         return;
     }
-    let Some(any) = new.or(old) else { return };
-    for service in view.list(&SERVICES, Some(&any.namespace)) {
+    for service in services {
         if let Some(selector) = selector(&service.value())
             && [old, new].into_iter().flatten().any(|pod| selector.matches(&pod.labels))
         {

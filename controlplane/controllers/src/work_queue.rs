@@ -8,6 +8,8 @@ use trierarch_api::ObjectKey;
 
 const BACKOFF_FIRST: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
+/// An empty queue keeps room for so many keys. A look at everything may have brought one for each pod.
+const ROOM_KEPT: usize = 64;
 
 /// A queue in which a key waits at most once and is never worked on twice at the same time.
 #[derive(Default)]
@@ -80,6 +82,10 @@ impl WorkQueue {
         self.busy.remove(key);
         if self.dirty.contains(key) {
             self.ready.push_back(key.clone());
+        }
+        if self.dirty.is_empty() {
+            self.ready.shrink_to(ROOM_KEPT);
+            self.dirty.shrink_to(ROOM_KEPT);
         }
     }
 

@@ -1,5 +1,6 @@
 //! Removes pods that nobody else will: of vanished or written-off nodes, terminating ones that were never placed, and old finished ones.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -56,11 +57,12 @@ impl Controller for PodGc {
 
     fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         let mut keys: Vec<ObjectKey> = view.list(&NODES, None).iter().map(|node| node.key()).collect();
-        for pod in view.list(&PODS, None) {
+        let (pods, mut nodes) = (view.list(&PODS, None), BTreeSet::new());
+        for pod in &pods {
             match pod.pod().node.as_str() {
                 "" if pod.deletion_timestamp.is_some() => keys.push(pod.key()),
-                "" => {}
-                node => keys.push(node_key(node)),
+                node if !node.is_empty() && nodes.insert(node) => keys.push(node_key(node)),
+                _ => {}
             }
         }
         keys.push(ObjectKey::new(PODS, "", FINISHED));
