@@ -203,6 +203,8 @@ mod tests {
             }
             let looks_at_beats = beats.iter().flat_map(|(heard, _)| [*heard, heard + timers.election_min_ms]);
             let mut looks: Vec<u64> = looks_at_beats.chain(looks.iter().map(|at| at + delay)).collect();
+            // what the leader says after its last beat here is not known
+            looks.retain(|look| *look < at + delay);
             looks.sort_unstable();
             let mut follower = LastWrite::new(written(0, 0));
             for at in looks {
