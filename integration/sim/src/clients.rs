@@ -175,8 +175,11 @@ impl Clients {
     }
 
     fn ask(&mut self, world: &World) -> Option<Waiting> {
-        let member = self.dice.pick(&world.up())?;
-        let what = self.question(&world.plan);
+        // the time of two leaders is short, and by chance few readers would come to the wrong one
+        let (member, what) = match world.deposed_leader().filter(|_| self.dice.chance(400)) {
+            Some(deposed) => (deposed, Question::LinearizableRead),
+            None => (self.dice.pick(&world.up())?, self.question(&world.plan)),
+        };
         let timeout = self.dice.millis(TIMEOUT_MS.0, TIMEOUT_MS.1);
         let question = self.number();
         ask(world, member, question, what, timeout)

@@ -117,11 +117,19 @@ impl World {
 
     /// The member that leads, as most recently elected.
     pub fn leader(&self) -> Option<NodeId> {
-        let leads = |member: &Member| {
+        self.leaders().max().map(|(_, id)| id)
+    }
+
+    /// A member that thinks it leads, although another one does in a later term.
+    pub fn deposed_leader(&self) -> Option<NodeId> {
+        self.leaders().min().map(|(_, id)| id).filter(|oldest| Some(*oldest) != self.leader())
+    }
+
+    fn leaders(&self) -> impl Iterator<Item = (u64, NodeId)> {
+        self.members.values().filter_map(|member| {
             let leadership = *member.store()?.leadership().borrow();
             leadership.established.then_some((leadership.term, member.id()))
-        };
-        self.members.values().filter_map(leads).max().map(|(_, id)| id)
+        })
     }
 
     /// Notes a change of the world.
