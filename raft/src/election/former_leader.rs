@@ -10,7 +10,7 @@ use crate::command::{NodeId, Term};
 use crate::core::Core;
 use crate::election::log_trust::Standing;
 use crate::election::majority::is_majority;
-use crate::network::messages::{Request, Response};
+use crate::network::messages::Request;
 use crate::records::VoteRecord;
 
 /// The others may be starting, too. After so many rounds of questions the timers alone decide.
@@ -51,9 +51,7 @@ pub(crate) async fn hand_over(core: Arc<Core>) {
 async fn ask_an_heir(core: &Core, vote: VoteRecord) -> Option<NodeId> {
     let (metrics, own) = (core.metrics(), core.config.node_id);
     let membership = metrics.membership_config.membership();
-    let answers = core.ask_voters(&metrics, &Request::Standing).await.into_iter();
-    let standings = answers.filter_map(|(id, answer)| if let Response::Standing(standing) = answer { Some((id, standing)) } else { None });
-    let heard = standings.chain([(own, core.standing())]).collect();
+    let heard = core.standings(&metrics).await;
     let to = heir(own, vote.term, membership.get_joint_config(), &heard)?;
     let request = Request::Transfer { from: vote, to, last: None };
     let answer = core.peers.call(to, &membership.get_node(&to)?.peer_address, &request).await.ok()?;

@@ -11,6 +11,7 @@ use crate::command::NodeId;
 use crate::core::Core;
 use crate::election::log_trust::{self, Standing, VotingRight};
 use crate::network::messages::{Append, Request, Response};
+use crate::raft_types::Metrics;
 use crate::records::LogIdRecord;
 use crate::runtime::clock;
 
@@ -23,6 +24,13 @@ impl Core {
     /// What this member says of its log.
     pub(crate) fn standing(&self) -> Standing {
         Standing { last: self.log.last(), doubt: *self.doubt.lock() }
+    }
+
+    /// What the voters that answer say of their logs, and this member of its own.
+    pub(crate) async fn standings(&self, metrics: &Metrics) -> BTreeMap<NodeId, Standing> {
+        let answers = self.ask_voters(metrics, &Request::Standing).await.into_iter();
+        let others = answers.filter_map(|(id, answer)| if let Response::Standing(standing) = answer { Some((id, standing)) } else { None });
+        others.chain([(self.config.node_id, self.standing())]).collect()
     }
 
     /// Whether a candidate with this last entry may be voted for, as far as the own doubt goes.
@@ -107,9 +115,7 @@ async fn ask_around(core: &Arc<Core>, since: Instant) {
         }
         return;
     }
-    let answers = core.ask_voters(&metrics, &Request::Standing).await.into_iter();
-    let standings = answers.filter_map(|(id, answer)| if let Response::Standing(standing) = answer { Some((id, standing)) } else { None });
-    let heard: BTreeMap<NodeId, Standing> = standings.chain([(core.config.node_id, core.standing())]).collect();
+    let heard = core.standings(&metrics).await;
     let now = log_trust::voting_right(membership.get_joint_config(), &heard, clock::since(since));
     if *core.voting_right.lock() != now {
         tracing::info!(voting_right = ?now, heard = ?heard, "No leader was found, but the other voters answered");
