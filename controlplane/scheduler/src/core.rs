@@ -348,12 +348,9 @@ impl Core {
     }
 }
 
-/// Most changes of a pod on a node are to its status, and need not be read.
+/// Most changes of a pod on a node are to its status, and need not be read. Labels are compared with those that were counted.
 fn counts_otherwise(old: &Object, new: &Object) -> bool {
-    !old.has_spec_of(new)
-        || old.labels != new.labels
-        || old.deletion_timestamp != new.deletion_timestamp
-        || old.owner_references != new.owner_references
+    !old.has_spec_of(new) || old.deletion_timestamp != new.deletion_timestamp || old.owner_references != new.owner_references
 }
 
 /// Heartbeats and conditions change no pod's chances.

@@ -9,7 +9,7 @@ use trierarch_api::Object;
 
 use crate::pod::PodInfo;
 
-/// The newest object of each pod whose [`PodInfo`] has left its labels out.
+/// The newest object of each pod on a node, for a [`PodInfo`] that has left its labels out.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PlacedLabels(HashSet<ByUid>);
 
