@@ -1,6 +1,7 @@
 //! Archives and images for tests.
 
 use std::io::Write;
+use std::sync::mpsc;
 
 use crate::digest::Digest;
 
@@ -107,4 +108,21 @@ pub(crate) fn store_with(name: &str, layers: &[&[u8]]) -> (tempfile::TempDir, cr
     let options = crate::import::ImportOptions { no_unpack: true, ..Default::default() };
     crate::import::import(&store, &docker_archive(&[name], layers)[..], &options, &crate::progress::Progress::none()).unwrap();
     (directory, store)
+}
+
+/// Holds a copy of all descriptors until it is dropped, as a child process does between `fork` and `exec`.
+pub(crate) struct StartingProcess {
+    _until_dropped: mpsc::Sender<()>,
+}
+
+impl StartingProcess {
+    pub(crate) fn new() -> Self {
+        let ((copied, has_copied), (alive, dropped)) = (mpsc::channel(), mpsc::channel());
+        std::thread::spawn(move || {
+            copied.send(nix::sched::unshare(nix::sched::CloneFlags::CLONE_FILES)).unwrap();
+            dropped.recv().unwrap_err();
+        });
+        has_copied.recv().unwrap().unwrap();
+        Self { _until_dropped: alive }
+    }
 }

@@ -19,6 +19,11 @@ fn is_shown(data_dir: &Path) -> bool {
     loop_device::is_shown(&file, data_dir.join("disk/dev")).expect("readable")
 }
 
+/// A program that another test starts holds our descriptors until its `exec`, so a mount may be busy for a moment.
+fn unmount(place: &Path) {
+    assert!(soon(|| Ok(umount2(place, MntFlags::empty()).is_ok())).expect("tried"), "{} stays mounted", place.display());
+}
+
 #[test]
 fn containers_can_live_there_and_nothing_is_lost_with_the_mounts() {
     in_a_container(|data_dir| {
@@ -29,7 +34,7 @@ fn containers_can_live_there_and_nothing_is_lost_with_the_mounts() {
         // a container that was stopped and started again
         let_go(data_dir);
         for place in ["images", "nodes", "disk/root"] {
-            umount2(&data_dir.join(place), MntFlags::empty()).expect("unmounted");
+            unmount(&data_dir.join(place));
         }
         assert!(!data_dir.join("images/one").exists());
         assert!(find(data_dir, &PARTS).expect("mounted again"));
@@ -97,7 +102,7 @@ fn what_lay_there_before_moves_in() {
         assert_eq!(rustix::fs::getxattr(&moved, c"security.capability", &mut value).expect("kept"), 20);
         assert_eq!(names(data_dir), ["disk", "images", "masters", "nodes"]);
         let_go(data_dir);
-        umount2(&images, MntFlags::empty()).expect("unmounted");
+        unmount(&images);
         assert!(names(&images).is_empty(), "it takes its room twice");
         // an interrupted move goes on: the copy was whole
         fs::rename(data_dir.join("disk/root/images"), data_dir.join("disk/root/.images.whole")).expect("renamed");

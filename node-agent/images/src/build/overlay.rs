@@ -47,10 +47,16 @@ pub(crate) struct Namespace(std::marker::PhantomData<*const ()>);
 
 /// Runs `work` on a thread with a mount namespace of its own.
 pub(crate) fn isolated<T: Send>(work: impl FnOnce(&Namespace) -> T + Send) -> io::Result<T> {
-    let body = || {
-        unshare(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS)?;
+    unshared(CloneFlags::CLONE_NEWNS | CloneFlags::CLONE_FS, || {
         mount(None::<&str>, "/", None::<&str>, MsFlags::MS_REC | MsFlags::MS_PRIVATE, None::<&str>)?;
         Ok(work(&Namespace(std::marker::PhantomData)))
+    })
+}
+
+fn unshared<T: Send>(flags: CloneFlags, work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
+    let body = || {
+        unshare(flags)?;
+        work()
     };
     std::thread::scope(|scope| match scope.spawn(body).join() {
         Ok(outcome) => outcome,
@@ -74,14 +80,51 @@ impl Namespace {
         Ok(merged)
     }
 
-    /// After this, its upper directory may be a layer of another overlay.
-    pub(crate) fn unmount(&self, workspace: &Workspace) -> io::Result<()> {
-        Ok(umount(&workspace.merged)?)
+    /// Runs `work` in the mounted tree and unmounts it, so that its upper directory may be a layer of another overlay.
+    ///
+    /// A process that any thread starts holds all our descriptors until its `exec`, and would keep the tree busy. So `work` has a table of
+    /// descriptors of its own: it must neither hand one out nor close one that it has not opened.
+    pub(crate) fn change(&self, workspace: &Workspace, work: impl FnOnce(&Path) -> io::Result<()> + Send) -> io::Result<()> {
+        let tree = self.mount(workspace)?;
+        unshared(CloneFlags::CLONE_FILES, || work(tree))?;
+        Ok(umount(tree)?)
     }
 
     /// Makes a directory whose content is in memory only.
     pub(crate) fn memory(&self, path: &Path) -> io::Result<()> {
         fs::create_dir(path)?;
         Ok(mount(Some("tmpfs"), path, Some("tmpfs"), MsFlags::MS_NOSUID | MsFlags::MS_NODEV, Some("mode=0700"))?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Barrier;
+
+    use super::*;
+    use crate::testing::StartingProcess;
+
+    #[test]
+    fn a_process_that_starts_meanwhile_does_not_keep_the_tree_busy() {
+        assert!(nix::unistd::geteuid().is_root(), "this test needs root: it mounts an overlay");
+        let directory = tempfile::tempdir().unwrap();
+        fs::create_dir(directory.path().join("layer")).unwrap();
+        let lower = RootfsLayers { base: directory.path().to_owned(), ids: vec!["layer".to_owned()] };
+        let workspace = Workspace::create(directory.path(), &lower).unwrap();
+        let [opened, copied] = [(); 2].map(|()| Barrier::new(2));
+        let work = |tree: &Path| {
+            let _open = fs::File::create(tree.join("new"));
+            opened.wait();
+            copied.wait();
+            Ok(())
+        };
+        std::thread::scope(|scope| {
+            let changed = scope.spawn(|| isolated(|namespace| namespace.change(&workspace, work)).flatten());
+            opened.wait();
+            let _starting = StartingProcess::new();
+            copied.wait();
+            changed.join().unwrap().unwrap();
+        });
+        assert!(workspace.upper.join("new").exists());
     }
 }

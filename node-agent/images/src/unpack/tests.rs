@@ -79,7 +79,7 @@ fn whiteouts_become_what_overlayfs_understands() {
     nix::mount::mount(Some("tritest"), merged.path(), Some("overlay"), nix::mount::MsFlags::MS_RDONLY, Some(options.as_str())).unwrap();
     let names = |name: &str| crate::lease::file_names(&merged.path().join(name)).unwrap();
     let outcome = (names("d"), names("o"), names("f"), names(""));
-    nix::mount::umount(merged.path()).unwrap();
+    nix::mount::umount2(merged.path(), nix::mount::MntFlags::MNT_DETACH).unwrap();
     drop(work);
     let text = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>();
     assert_eq!(outcome, (text(&["kept"]), text(&["new"]), text(&["inside"]), text(&["d", "f", "o"])));

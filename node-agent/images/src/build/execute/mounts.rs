@@ -117,15 +117,17 @@ impl<'a> Mounted<'a> {
     /// The layers with one more, which has the mount points that they lack.
     pub(super) fn with_mount_points(&self, lower: &RootfsLayers) -> Result<RootfsLayers, StepError> {
         let workspace = self.scratch.workspace("mount-points", lower)?;
-        let mut tree = Destination::open(self.namespace.mount(&workspace).map_err(StepError::Overlay)?)?;
         let is_file = |mount: &spec::Mount| matches!(&mount.kind, MountKind::Bind { source, .. } if !source.is_dir());
         let points = self.mounts.iter().map(|mount| (mount.destination.to_string_lossy(), is_file(mount)));
-        for (path, is_file) in RUNTIME_DIRECTORIES.map(|path| (path.into(), false)).into_iter().chain(points) {
-            // Inside another mount it may well be possible; if not, the runtime says so.
-            let _hidden_or_refused = if is_file { tree.ensure_file(&path) } else { tree.ensure_directory(&path, (0, 0)) };
-        }
-        drop(tree);
-        self.namespace.unmount(&workspace).map_err(StepError::Overlay)?;
+        let make = |root: &Path| {
+            let mut tree = Destination::open(root).map_err(io::Error::other)?;
+            for (path, is_file) in RUNTIME_DIRECTORIES.map(|path| (path.into(), false)).into_iter().chain(points) {
+                // Inside another mount it may well be possible; if not, the runtime says so.
+                let _hidden_or_refused = if is_file { tree.ensure_file(&path) } else { tree.ensure_directory(&path, (0, 0)) };
+            }
+            Ok(())
+        };
+        self.namespace.change(&workspace, make).map_err(StepError::Overlay)?;
         let top = workspace.upper.strip_prefix(&lower.base).unwrap_or(&workspace.upper).to_string_lossy().into_owned();
         Ok(RootfsLayers { base: lower.base.clone(), ids: [&[top], &lower.ids[..]].concat() })
     }
