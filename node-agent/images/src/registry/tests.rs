@@ -1,10 +1,12 @@
+use std::sync::Arc;
+
 use futures::{StreamExt, stream};
 use http::Request;
 
 use super::*;
 use crate::digest::{Algorithm, Digest};
 use crate::reference::Reference;
-use crate::testing::{archive, config, file, store};
+use crate::testing::{StartingProcess, archive, config, file, store};
 
 struct Answer {
     status: u16,
@@ -141,6 +143,18 @@ async fn chunks_come_in_order() {
     assert_eq!(done.status, 201);
     assert_eq!(client.get(&format!("/v2/app/blobs/{}", Digest::of(&blob))).await.body, blob);
     assert_eq!(client.get(&location).await.code(), "BLOB_UPLOAD_UNKNOWN");
+}
+
+#[tokio::test]
+async fn a_process_that_starts_during_a_chunk_does_not_keep_the_next_one_out() {
+    let client = Client::new();
+    let location = client.send("POST", "/v2/app/blobs/uploads/", &[], b"").await.header("location").to_owned();
+    let starting = Arc::new(std::sync::OnceLock::new());
+    let held = starting.clone();
+    let body = stream::iter([std::io::Result::Ok(Bytes::from("one"))]).inspect(move |_| _ = held.set(StartingProcess::new()));
+    assert_eq!(client.registry.handle(Request::patch(&location).body(body).unwrap()).await.status(), 202);
+    assert!(starting.get().is_some());
+    assert_eq!(client.send("PATCH", &location, &[], b"two").await.header("range"), "0-5");
 }
 
 #[tokio::test]

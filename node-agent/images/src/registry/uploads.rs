@@ -98,7 +98,7 @@ impl Registry {
     }
 
     /// Writes the body to the session's end and returns its new size. Not synced: the session may be lost with the machine, the blob may not.
-    async fn append<B, E>(&self, id: &str, start: Option<u64>, mut body: B) -> Result<u64, Refusal>
+    async fn append<B, E>(&self, id: &str, start: Option<u64>, body: B) -> Result<u64, Refusal>
     where
         B: Stream<Item = Result<Bytes, E>> + Unpin,
         E: std::fmt::Display,
@@ -111,12 +111,23 @@ impl Registry {
         if file.try_lock().is_err() {
             return Err(Refusal::new(StatusCode::CONFLICT, "BLOB_UPLOAD_INVALID", "another chunk of this upload is being received"));
         }
-        let mut size = file.metadata().map_err(|error| Refusal::internal(&error))?.len();
+        let mut file = tokio::fs::File::from_std(file);
+        let outcome = self.write_chunk(&mut file, start, body).await;
+        // Closing is not enough: a process that another thread is just starting has a copy of the descriptor, and the next chunk may come first.
+        file.into_std().await.unlock().map_err(|error| Refusal::internal(&error))?;
+        outcome
+    }
+
+    async fn write_chunk<B, E>(&self, file: &mut tokio::fs::File, start: Option<u64>, mut body: B) -> Result<u64, Refusal>
+    where
+        B: Stream<Item = Result<Bytes, E>> + Unpin,
+        E: std::fmt::Display,
+    {
+        let mut size = file.metadata().await.map_err(|error| Refusal::internal(&error))?.len();
         if let Some(start) = start.filter(|start| *start != size) {
             let message = format!("the chunk begins at {start}, but {size} bytes have been received");
             return Err(Refusal::new(StatusCode::RANGE_NOT_SATISFIABLE, "BLOB_UPLOAD_INVALID", message));
         }
-        let mut file = tokio::fs::File::from_std(file);
         let mut room = crate::room::Room::at(&self.store.path("uploads"));
         while let Some(chunk) = body.next().await {
             let chunk = chunk
