@@ -15,6 +15,11 @@ pub const RESOLV_CONF: &str = "/etc/resolv.conf";
 /// The same for a node, in its directory.
 pub const OWN_RESOLV_CONF: &str = "etc/resolv.conf";
 
+const TUNABLES: &str = "GLIBC_TUNABLES";
+/// Has `memcpy` do without `rep movsb`. On AMD's Zen 3 and 4 that is thirty times slower where the target lies a few bytes behind the source
+/// within a page, as the content of a TLS record does behind its header. `Spec:` glibc's bug 30994; newer ones avoid it by themselves.
+const COPY_BY_VECTORS: &str = "glibc.cpu.x86_rep_movsb_threshold=0x7fffffff";
+
 /// Makes the network that joins the cluster's machines with each other and with this one. The bridge has a namespace of its own: whatever firewall
 /// this machine has, or gets, the masters reach each other.
 ///
@@ -74,6 +79,7 @@ pub fn command(topology: &Topology, part: &str, program: &Path) -> anyhow::Resul
 pub fn master(topology: &Topology, host: &Host, program: &Path) -> anyhow::Result<Command> {
     let mut command = command(topology, &host.name, program)?;
     command
+        .env(TUNABLES, tunables(std::env::var(TUNABLES).ok().as_deref()))
         .args(["server", "--supervised"])
         .args(["--name", &host.name])
         .arg("--data-dir")
@@ -103,4 +109,21 @@ pub fn master(topology: &Topology, host: &Host, program: &Path) -> anyhow::Resul
         ),
     };
     Ok(command)
+}
+
+/// The C library's settings for a master. The user's own come last, where they win.
+fn tunables(own: Option<&str>) -> String {
+    own.map_or_else(|| COPY_BY_VECTORS.to_owned(), |own| format!("{COPY_BY_VECTORS}:{own}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_master_is_tuned_as_its_service_is_and_as_the_user_says() {
+        let unit = include_str!("../../package/trierarch-server.service");
+        assert!(unit.contains(&format!("\nEnvironment={TUNABLES}={}\n", tunables(None))));
+        assert_eq!(tunables(Some("glibc.malloc.check=3")), format!("{COPY_BY_VECTORS}:glibc.malloc.check=3"));
+    }
 }
