@@ -6,29 +6,31 @@ use std::sync::Arc;
 use futures::{Stream, StreamExt as _};
 use tokio::sync::Notify;
 
-use crate::replication::quorum_first::PAUSE;
+use crate::replication::pauses::Pauses;
+use crate::runtime::clock;
 
-/// What `requests` yields, each asked for [`PAUSE`] after the one before if `may_wait` says so of that one. `hurried` ends a pause, or the next
-/// one.
+/// What `requests` yields, each asked for [a pause](Pauses) after the one before if `may_wait` says so of that one. `hurried` ends a pause, or
+/// the next one.
 pub(crate) fn unhurried<T>(
     requests: impl Stream<Item = T> + Unpin,
     may_wait: impl Fn(&T) -> bool + Clone,
     hurried: Arc<Notify>,
 ) -> impl Stream<Item = T> {
-    futures::stream::unfold((requests, false), move |(mut requests, pauses)| {
+    futures::stream::unfold((requests, Pauses::new(clock::now()), false), move |(mut requests, mut pauses, waits)| {
         let (may_wait, hurried) = (may_wait.clone(), Arc::clone(&hurried));
         async move {
-            if pauses {
+            if waits {
                 tokio::select! {
                     // the same order in every run of a simulation
                     biased;
-                    () = hurried.notified() => {}
-                    () = tokio::time::sleep(PAUSE) => {}
+                    // its clients may be watching, too
+                    () = hurried.notified() => pauses = Pauses::new(clock::now()),
+                    () = tokio::time::sleep(pauses.next(clock::now())) => {}
                 }
             }
             let request = requests.next().await?;
-            let pauses = may_wait(&request);
-            Some((request, (requests, pauses)))
+            let waits = may_wait(&request);
+            Some((request, (requests, pauses, waits)))
         }
     })
 }
@@ -40,6 +42,7 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
+    use crate::replication::pauses::{BURST, LONG_PAUSE, PAUSE};
 
     /// After how many milliseconds each of four requests is asked for that are there at once. The first and the third may wait.
     async fn asked_after(hurried: Arc<Notify>) -> Vec<u128> {
@@ -52,6 +55,23 @@ mod tests {
     async fn a_pause_follows_what_may_wait() {
         let pause = PAUSE.as_millis();
         assert_eq!(asked_after(Arc::default()).await, [0, pause, pause, pause * 2]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn pauses_are_long_under_load_until_a_caller_is_in_a_hurry() {
+        let hurried = Arc::<Notify>::default();
+        let mut asked = std::pin::pin!(unhurried(futures::stream::repeat(()), |()| true, Arc::clone(&hurried)));
+        let mut pause = async || {
+            let before = Instant::now();
+            asked.next().await;
+            before.elapsed()
+        };
+        for _ in 0..BURST * 2 {
+            pause().await;
+        }
+        assert_eq!(pause().await, LONG_PAUSE);
+        hurried.notify_one();
+        assert_eq!([pause().await, pause().await], [Duration::ZERO, PAUSE]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -4,6 +4,7 @@ pub(crate) mod addresses;
 pub(crate) mod announced;
 pub(crate) mod leadership_check;
 pub(crate) mod members;
+pub(crate) mod pauses;
 pub(crate) mod proposals;
 pub(crate) mod quorum_first;
 pub(crate) mod read_index;

@@ -12,8 +12,6 @@ use crate::raft_types::Entry;
 use crate::records::EntryRecord;
 use crate::replication::leadership_check::first_asked;
 
-/// How long a follower that is not needed waits after one message for the next one, unless a client waits there.
-pub(crate) const PAUSE: Duration = Duration::from_millis(2);
 /// A follower that is sent more entries at once, or more bytes, need not wait for company: it has enough, or a backlog.
 const FEW_ENTRIES: usize = 64;
 const FEW_BYTES: usize = MESSAGE_BYTES_MAX / 2;
