@@ -1,8 +1,9 @@
 //! Transactions that come one by one leave together. A round to the peers and their disks costs as much CPU as five small transactions in it, and
 //! raft's thread, which has the core before others, would begin one for each. So a caller's thread first does what else it has to do, and what comes
-//! while a round is under way waits for its end.
+//! while a round is under way waits for its end. Where callers are many, it also waits a moment for [enough](Company) of them.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -12,10 +13,13 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 use crate::core::Core;
+use crate::replication::company::Company;
 use crate::types::{Committed, StoreError};
 
 /// A transaction waits no longer for those before it: far peers and slow disks have several rounds under way.
 const WAIT_MAX: Duration = Duration::from_millis(3);
+/// Nor for those that have not come yet. The runtime's timers add up to another millisecond.
+const GATHER_MAX: Duration = Duration::from_millis(1);
 
 type Outcome = Result<Committed, StoreError>;
 
@@ -33,6 +37,8 @@ pub(crate) struct Proposals {
     /// `None` when nobody takes them any more.
     waiting: Mutex<Option<Waiting>>,
     are_due: Notify,
+    /// Fewer do not wake raft's thread.
+    enough: AtomicUsize,
 }
 
 /// Does its part when it is dropped, also by a task that is given up.
@@ -46,14 +52,18 @@ impl<F: FnMut()> Drop for AtEnd<F> {
 
 impl Proposals {
     pub(crate) fn new() -> Self {
-        Self { waiting: Mutex::new(Some(Vec::new())), are_due: Notify::new() }
+        Self { waiting: Mutex::new(Some(Vec::new())), are_due: Notify::new(), enough: AtomicUsize::new(1) }
     }
 
     /// What becomes of a proposal.
     pub(crate) async fn submit(&self, proposal: Proposal) -> Outcome {
         let (answer, outcome) = oneshot::channel();
         self.waiting.lock().as_mut().ok_or(StoreError::Closed)?.push((proposal, answer));
-        let due = AtEnd(|| self.are_due.notify_one());
+        let due = AtEnd(|| {
+            if self.are_enough() {
+                self.are_due.notify_one();
+            }
+        });
         tokio::task::yield_now().await;
         drop(due);
         outcome.await.unwrap_or(Err(StoreError::Closed))
@@ -62,14 +72,41 @@ impl Proposals {
     /// Proposes what comes, until the store closes.
     pub(crate) async fn serve(self: Arc<Self>, core: Arc<Core>) {
         let _closed = AtEnd(|| *self.waiting.lock() = None);
+        let mut company = Company::default();
         while core.closing.run_until_cancelled(self.are_due.notified()).await.is_some() {
-            let waiting = self.waiting.lock().as_mut().map(std::mem::take).unwrap_or_default();
+            let waiting = self.gather(company.enough()).await;
+            let size = waiting.len();
             // in one task: raft's core gets its turn when all of them are in its queue
             let together: FuturesUnordered<_> = waiting.into_iter().map(|waiting| propose(Arc::clone(&core), waiting)).collect();
-            if !together.is_empty() {
+            if size > 0 {
                 let _it_goes_on = tokio::time::timeout(WAIT_MAX, tokio::spawn(together.collect::<()>())).await;
+                company.ended(size, self.count());
             }
         }
+    }
+
+    /// Takes those that wait, when they are `enough` or have waited long enough.
+    async fn gather(&self, enough: usize) -> Waiting {
+        if (1..enough).contains(&self.count()) {
+            self.enough.store(enough, Ordering::SeqCst);
+            let filled = async {
+                while !self.are_enough() {
+                    self.are_due.notified().await;
+                }
+            };
+            let _fewer_leave = tokio::time::timeout(GATHER_MAX, filled).await;
+            // before they are taken: one that comes later must wake us
+            self.enough.store(1, Ordering::SeqCst);
+        }
+        self.waiting.lock().as_mut().map(std::mem::take).unwrap_or_default()
+    }
+
+    fn count(&self) -> usize {
+        self.waiting.lock().as_ref().map_or(0, Vec::len)
+    }
+
+    fn are_enough(&self) -> bool {
+        self.count() >= self.enough.load(Ordering::SeqCst)
     }
 }
 

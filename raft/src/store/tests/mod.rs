@@ -211,6 +211,23 @@ async fn transactions_in_company_have_an_outcome_each_and_share_syncs() {
     assert_eq!(propose(99).await, Err(StoreError::Closed));
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_transaction_waits_for_company_that_has_left() {
+    let cluster = Cluster::start(1).await;
+    // they end one after the other, the last one alone
+    let callers = (1..=16).map(|caller| {
+        let store = cluster.store(1).clone();
+        tokio::spawn(async move {
+            for turn in 0..caller * 5 {
+                store.txn_in_company(put(&format!("k/{caller}/{turn}"), "v"), crate::Durability::Memory, TIMEOUT).await.unwrap();
+            }
+        })
+    });
+    tokio::time::timeout(TIMEOUT * 3, futures::future::try_join_all(callers)).await.unwrap().unwrap();
+    assert_eq!(cluster.store(1).view().count(b"k/"), 680);
+    cluster.close_all().await;
+}
+
 #[tokio::test]
 async fn guards_are_all_or_nothing() {
     let cluster = Cluster::start(1).await;
