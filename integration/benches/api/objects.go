@@ -16,7 +16,7 @@ type kind struct {
 }
 
 var configMaps = kind{"ConfigMap", "configmaps", func(name string, _, turn int) []byte {
-	return fmt.Appendf(nil, `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":%q,"labels":{"turn":"%09d"}},"data":{"a":%q}}`, name, turn, filler[:750])
+	return fmt.Appendf(nil, `{"apiVersion":"v1","kind":"ConfigMap","metadata":{"name":%q,"labels":{"turn":"%09d"}},"data":{"a":"%s"}}`, name, turn, filler[:750])
 }}
 
 // addNodes makes those of the pods, which would be collected without.
@@ -38,7 +38,7 @@ func pods(annotationBytes int, onNodes bool) kind {
 		if onNodes {
 			node = fmt.Sprint("node-", number%100)
 		}
-		return fmt.Appendf(nil, `{"apiVersion":"v1","kind":"Pod","metadata":{"name":%q,"labels":{"turn":"%09d","group":"%d"},"annotations":{"a":%q}},`+
+		return fmt.Appendf(nil, `{"apiVersion":"v1","kind":"Pod","metadata":{"name":%q,"labels":{"turn":"%09d","group":"%d"},"annotations":{"a":"%s"}},`+
 			`"spec":{"schedulerName":"none","nodeName":%q,"tolerations":[{"operator":"Exists"}],"containers":[{"name":"app","image":"example.org/app:1","ports":[{"containerPort":80}],`+
 			`"resources":{"requests":{"cpu":"100m","memory":"64Mi"}}}]}}`, name, turn, number%100, filler[:annotationBytes], node)
 	}}
