@@ -6,6 +6,7 @@
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
+use trierarch_allocator as _;
 
 mod cluster;
 mod data_dir;
@@ -240,7 +241,7 @@ fn trim_heaps() {
     let _it_only_saves_memory = std::thread::Builder::new().name("trim".to_owned()).spawn(|| {
         loop {
             std::thread::park_timeout(PAUSE);
-            trierarch_allocator::give_back();
+            trierarch_runtime::sys::trim_mimalloc();
             trierarch_runtime::sys::trim_c_heap();
         }
     });

@@ -65,6 +65,13 @@ pub fn trim_c_heap() {
     }
 }
 
+/// Gives the kernel the free pages of mimalloc. By itself it does that while it is asked for more, so not after a load; its crate has no safe
+/// way to ask for it.
+pub fn trim_mimalloc() {
+    // SAFETY: it takes no pointer, may be called by any thread, and touches only what was freed.
+    unsafe { libmimalloc_sys::mi_collect(true) }
+}
+
 /// `Spec:` proc_pid_smaps(5). What the loader has relocated is read-only too, but has pages of its own, in memory or in swap.
 fn unchanged_mappings(smaps: &str, file: &str) -> Vec<(usize, usize)> {
     let unchanged = |mapping: &str| {
