@@ -119,8 +119,9 @@ async fn ask_around(core: &Arc<Core>, since: Instant) {
     let now = log_trust::voting_right(membership.get_joint_config(), &heard, clock::since(since));
     if *core.voting_right.lock() != now {
         tracing::info!(voting_right = ?now, heard = ?heard, "No leader was found, but the other voters answered");
-        set_voting_right(core, now);
     }
+    // also when it is the same: the own log may have grown to what it demands
+    set_voting_right(core, now);
 }
 
 fn set_voting_right(core: &Core, voting_right: VotingRight) {
