@@ -88,7 +88,13 @@ fn given_up(unclear: bool, why: StoreError) -> StoreError {
 
 /// Before the next attempt: none if there is a leader of whom the last one did not know.
 async fn pause(leadership: &mut watch::Receiver<Leadership>, asked: Leadership) {
-    drop(tokio::time::timeout(LEADER_PAUSE, leadership.wait_for(|now| now.is_news_after(&asked))).await);
+    let news = async {
+        // raft has ended, and there will be none: returning at once would have the caller spin until its deadline
+        if leadership.wait_for(|now| now.is_news_after(&asked)).await.is_err() {
+            std::future::pending::<()>().await;
+        }
+    };
+    drop(tokio::time::timeout(LEADER_PAUSE, news).await);
 }
 
 impl Core {
@@ -378,5 +384,12 @@ mod tests {
         for seen_before in [false, true] {
             assert!(!pauses_after(led_by(1, Some(1))), "there is a new one, seen before: {seen_before}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_member_whose_raft_has_ended_still_pauses() {
+        let (announced, mut leadership) = watch::channel(Leadership::default());
+        drop(announced);
+        assert!(pause(&mut leadership, Leadership::default()).now_or_never().is_none());
     }
 }

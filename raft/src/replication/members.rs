@@ -52,7 +52,9 @@ impl Core {
         if known.as_ref() == Some(&info) {
             return Response::Done;
         }
-        self.renew_lease().await;
+        if !self.prepare_change().await {
+            return Response::NotLeader { maybe_proposed: false };
+        }
         let changed = match known {
             Some(_) => {
                 let changes = ChangeMembers::SetNodes(BTreeMap::from([(member.id, info)]));
@@ -70,7 +72,9 @@ impl Core {
         if membership.get_node(&id).is_none() {
             return Response::Done;
         }
-        self.renew_lease().await;
+        if !self.prepare_change().await {
+            return Response::NotLeader { maybe_proposed: false };
+        }
         let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
         if voters.contains(&id) {
             if let Err(reason) = self.keeps_quorum_without(&voters, id).await {
@@ -87,6 +91,13 @@ impl Core {
             return membership_response(changed.map(drop));
         }
         membership_response(self.raft().change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), false).await.map(drop))
+    }
+
+    /// Renews the lease, and returns whether this member may change the group. A leader that has finished its own removal leads a moment longer;
+    /// openraft takes a change from it, but expects none.
+    async fn prepare_change(&self) -> bool {
+        self.renew_lease().await;
+        self.metrics().membership_config.get_node(&self.config.node_id).is_some()
     }
 
     /// Whether the group can go on without `id`. Only what the others answer from now on counts: one that died a moment ago would make a
@@ -149,7 +160,9 @@ impl Core {
                 (ChangeMembers::AddVoterIds(BTreeSet::new()), false)
             }
         };
-        self.renew_lease().await;
+        if !self.prepare_change().await {
+            return;
+        }
         match self.raft().change_membership(changes, keeps_learning).await {
             Ok(_) => tracing::info!(?step, "Changed who votes"),
             // a change is under way, or leadership is: look again at the next news
