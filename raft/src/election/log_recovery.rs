@@ -105,7 +105,7 @@ async fn has_caught_up(core: &Arc<Core>) -> bool {
 }
 
 /// Asks the voters what they have, and acts on it.
-async fn ask_around(core: &Arc<Core>, since: Instant) {
+pub(crate) async fn ask_around(core: &Arc<Core>, since: Instant) {
     let metrics = core.metrics();
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<NodeId> = membership.voter_ids().collect();

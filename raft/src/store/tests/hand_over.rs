@@ -2,6 +2,9 @@
 
 use super::*;
 use crate::election::idle_heartbeat::Activity;
+use crate::election::log_recovery::ask_around;
+use crate::election::log_trust::VotingRight;
+use crate::records::Doubt;
 
 /// A member that was asked and saw the new leader before the old one's answer asked the new leader, too.
 #[tokio::test]
@@ -48,5 +51,35 @@ async fn a_member_that_is_down_costs_no_leader_its_term() {
     revision(cluster.store(old).txn(Txn { guards: vec![Guard::Term(term)], ..put("a", "1") }, TIMEOUT).await.unwrap());
     cluster.store(old).step_down().await.unwrap();
     assert_eq!(cluster.store(old).leadership().borrow().term, term + 1);
+    cluster.close_all().await;
+}
+
+#[tokio::test]
+async fn members_in_doubt_that_got_the_log_late_replace_a_leader_whose_hand_over_failed() {
+    let cluster = Cluster::start(3).await;
+    let old = cluster.leader().await;
+    cluster.until_equal().await;
+    let others: Vec<_> = cluster.stores.iter().filter(|(id, _)| **id != old).map(|(_, store)| store.core()).collect();
+    // as members are that learnt how far a candidate's log must reach while their own was shorter
+    for core in &others {
+        *core.doubt.lock() = Some(Doubt::Tail);
+        *core.voting_right.lock() = VotingRight::AtLeast(core.log.last());
+        core.raft().runtime_config().elect(false);
+    }
+    let leader = cluster.store(old).core();
+    leader.raft().trigger().transfer_leader(99).await.unwrap();
+    leader.peers.repeats.lock().stop();
+    let asking = async {
+        let mut rounds = tokio::time::interval(Duration::from_millis(100));
+        loop {
+            rounds.tick().await;
+            futures::future::join_all(others.iter().map(|core| ask_around(core, crate::runtime::clock::now()))).await;
+        }
+    };
+    tokio::select! {
+        _ = until("another member leads", || cluster.store(old).leadership().borrow().leader.filter(|leader| *leader != old)) => {}
+        () = asking => {}
+    }
+    revision(cluster.store(old).txn(put("a", "1"), TIMEOUT).await.unwrap());
     cluster.close_all().await;
 }
