@@ -6,12 +6,13 @@ use std::time::{Duration, Instant};
 
 use openraft::Instant as _;
 use openraft::errors::{ChangeMembershipError, ClientWriteError, RaftError};
+use openraft::raft::Precondition;
 use openraft::{ChangeMembers, ServerState};
 
 use crate::command::NodeId;
 use crate::core::{Attempt, Core};
 use crate::network::messages::{Request, Response};
-use crate::raft_types::{MemberInfo, Membership, Metrics, TypeConfig};
+use crate::raft_types::{MemberInfo, Membership, Metrics, StoredMembership, TypeConfig};
 use crate::runtime::clock;
 use crate::types::{Member, MemberRole, StoreError};
 
@@ -48,56 +49,59 @@ impl Core {
         if let Err(reason) = self.peers.acquaintances.check_not_removed(member.id) {
             return Response::Refused(reason);
         }
-        let known = self.metrics().membership_config.get_node(&member.id).cloned();
-        if known.as_ref() == Some(&info) {
+        let seen = self.metrics().membership_config;
+        if seen.get_node(&member.id) == Some(&info) {
             return Response::Done;
         }
-        if !self.prepare_change().await {
-            return Response::NotLeader { maybe_proposed: false };
-        }
-        let changed = match known {
-            Some(_) => {
-                let changes = ChangeMembers::SetNodes(BTreeMap::from([(member.id, info)]));
-                self.raft().change_membership(changes, true).await
-            }
-            None => self.raft().add_learner(member.id, info, false).await,
-        };
-        membership_response(changed.map(drop))
+        self.change(&seen, ChangeMembers::SetNodes(BTreeMap::from([(member.id, info)]))).await
     }
 
     /// Removes a member if the others can go on without it. Harmless when repeated.
     pub(crate) async fn remove_member_as_leader(self: &Arc<Self>, id: NodeId) -> Response {
-        let metrics = self.metrics();
-        let membership = metrics.membership_config.membership();
-        if membership.get_node(&id).is_none() {
+        let seen = self.metrics().membership_config;
+        if seen.get_node(&id).is_none() {
             return Response::Done;
         }
-        if !self.prepare_change().await {
-            return Response::NotLeader { maybe_proposed: false };
+        let voters: BTreeSet<NodeId> = seen.voter_ids().collect();
+        if !voters.contains(&id) {
+            return self.change(&seen, ChangeMembers::RemoveNodes(BTreeSet::from([id]))).await;
         }
-        let voters: BTreeSet<NodeId> = membership.voter_ids().collect();
-        if voters.contains(&id) {
-            if let Err(reason) = self.keeps_quorum_without(&voters, id).await {
-                return Response::Refused(reason);
-            }
-            if id == self.config.node_id {
-                // a successor removes this member; the caller is sent there
-                return match self.transfer_as_leader(None).await {
-                    Response::Done => Response::NotLeader { maybe_proposed: false },
-                    other => other,
-                };
-            }
-            let changed = self.raft().change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id])), false).await;
-            return membership_response(changed.map(drop));
+        // nobody answers a member that leads no more, which says nothing about the group
+        let not_leader = Response::NotLeader { maybe_proposed: false };
+        if !self.may_change() {
+            return not_leader;
         }
-        membership_response(self.raft().change_membership(ChangeMembers::RemoveNodes(BTreeSet::from([id])), false).await.map(drop))
+        if let Err(reason) = self.keeps_quorum_without(&voters, id).await {
+            return if self.may_change() { Response::Refused(reason) } else { not_leader };
+        }
+        if id == self.config.node_id {
+            // a successor removes this member; the caller is sent there
+            return match self.transfer_as_leader(None).await {
+                Response::Done => not_leader,
+                other => other,
+            };
+        }
+        self.change(&seen, ChangeMembers::RemoveVoters(BTreeSet::from([id]))).await
     }
 
-    /// Renews the lease, and returns whether this member may change the group. A leader that has finished its own removal leads a moment longer;
-    /// openraft takes a change from it, but expects none.
-    async fn prepare_change(&self) -> bool {
+    /// Changes the members, unless they are no longer those that were `seen` when it was decided.
+    ///
+    /// Any change also finishes one that is half-way. So none keeps a former voter as a learner: that one was to be removed, and would be
+    /// promoted again.
+    pub(crate) async fn change(&self, seen: &StoredMembership, changes: ChangeMembers<NodeId, MemberInfo>) -> Response {
         self.renew_lease().await;
-        self.metrics().membership_config.get_node(&self.config.node_id).is_some()
+        if !self.may_change() {
+            return Response::NotLeader { maybe_proposed: false };
+        }
+        let unchanged = Precondition::LastMembershipLogId { last_membership_log_id: *seen.log_id() };
+        membership_response(self.raft().change_membership_if(changes, false, [unchanged]).await.map(drop))
+    }
+
+    /// Whether this member leads and is one of the group. A leader that has finished its own removal leads a moment longer; openraft takes a
+    /// change from it, but expects none.
+    fn may_change(&self) -> bool {
+        let (metrics, own_id) = (self.metrics(), self.config.node_id);
+        metrics.current_leader == Some(own_id) && metrics.membership_config.get_node(&own_id).is_some()
     }
 
     /// Whether the group can go on without `id`. Only what the others answer from now on counts: one that died a moment ago would make a
@@ -123,9 +127,9 @@ impl Core {
     pub(crate) async fn promote_learners(self: Arc<Self>) {
         let (mut metrics, mut members) = (self.raft_core.watch_metrics(), self.raft_core.watch_server_metrics());
         loop {
-            let step = metrics.look(next_step);
+            let (step, seen) = metrics.look(|metrics| (next_step(metrics), Arc::clone(&metrics.membership_config)));
             tokio::select! {
-                () = self.take_step(step) => {}
+                () = self.take_step(&seen, step) => {}
                 () = self.closing.cancelled() => return,
             }
             let news = async {
@@ -146,28 +150,23 @@ impl Core {
         }
     }
 
-    async fn take_step(&self, step: Option<Step>) {
-        let (changes, keeps_learning) = match step {
+    async fn take_step(&self, seen: &StoredMembership, step: Option<Step>) {
+        let voters = match step {
             None => return,
-            Some(Step::Promote(id)) => (ChangeMembers::AddVoterIds(BTreeSet::from([id])), true),
+            Some(Step::Promote(id)) => BTreeSet::from([id]),
             Some(Step::Finish) => {
-                let changed_at = *self.metrics().membership_config.log_id();
                 tokio::time::sleep(SECOND_HALF_TIMEOUT).await;
-                if *self.metrics().membership_config.log_id() != changed_at {
+                if self.metrics().membership_config.log_id() != seen.log_id() {
                     return;
                 }
-                // a voter that votes no more was to be removed: none becomes a learner again
-                (ChangeMembers::AddVoterIds(BTreeSet::new()), false)
+                BTreeSet::new()
             }
         };
-        if !self.prepare_change().await {
-            return;
-        }
-        match self.raft().change_membership(changes, keeps_learning).await {
-            Ok(_) => tracing::info!(?step, "Changed who votes"),
+        match self.change(seen, ChangeMembers::AddVoterIds(voters)).await {
+            Response::Done => tracing::info!(?step, "Changed who votes"),
             // a change is under way, or leadership is: look again at the next news
-            Err(error) => {
-                tracing::debug!(?step, %error, "Could not change who votes yet");
+            answer => {
+                tracing::debug!(?step, ?answer, "Could not change who votes yet");
                 // asking is news, too
                 tokio::time::sleep(PROMOTION_PAUSE).await;
             }
@@ -254,7 +253,7 @@ fn membership_response(changed: Result<(), RaftError<TypeConfig, ClientWriteErro
         Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_) | ClientWriteError::LogEntryDiscarded(_))) => {
             Response::NotLeader { maybe_proposed: true }
         }
-        // the last: a change was proposed between openraft's look at the members and its own proposal
+        // the last: another change came between the look at the members and the proposal
         Err(RaftError::APIError(
             ClientWriteError::ChangeMembershipError(ChangeMembershipError::InProgress(_) | ChangeMembershipError::UncommittedLeaderLog(_))
             | ClientWriteError::PreconditionFailed(_),
@@ -269,7 +268,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
-    use crate::raft_types::{LogId, StoredMembership};
+    use crate::raft_types::LogId;
 
     fn check(voters: &[NodeId], living: &[NodeId], id: NodeId, expected: Option<&str>) {
         let set = |ids: &[NodeId]| ids.iter().copied().collect::<BTreeSet<_>>();

@@ -2,7 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use futures::FutureExt as _;
+use openraft::ChangeMembers;
+use openraft::raft::Precondition;
+
 use super::*;
+use crate::network::messages::Response;
 
 /// Writes as fast as it is answered until it is told to stop; returns the keys whose writes were acknowledged.
 fn writer(name: &'static str, store: Store, stop: tokio_util::sync::CancellationToken) -> tokio::task::JoinHandle<BTreeSet<String>> {
@@ -185,5 +190,61 @@ async fn members_come_back_at_other_addresses_while_one_stays() {
         revision(cluster.store(moving[0]).txn(put("g/things/a", &format!("{moving:?}")), TIMEOUT).await.unwrap());
         cluster.until_equal().await;
     }
+    cluster.close_all().await;
+}
+
+/// Whoever came between the two halves of a removal kept the member as a learner, and the leader promoted it again.
+#[tokio::test]
+async fn a_change_that_finishes_a_removal_does_not_keep_the_member() {
+    // a new member, and a new address of a known one
+    for newcomer in [Some(7), None] {
+        let mut cluster = Cluster::start(3).await;
+        cluster.open(7).await;
+        let (leader, removed) = (cluster.leader().await, cluster.follower().await);
+        let core = cluster.store(leader).core();
+        let before = *core.metrics().membership_config.log_id();
+        let first_half = async {
+            while *core.metrics().membership_config.log_id() == before {
+                core.renew_lease().await;
+                let once = Precondition::LastMembershipLogId { last_membership_log_id: before };
+                // the second half is proposed by the call, which is dropped before
+                drop(
+                    core.raft().change_membership_if(ChangeMembers::RemoveVoters(BTreeSet::from([removed])), false, [once]).now_or_never(),
+                );
+            }
+        };
+        tokio::time::timeout(TIMEOUT, first_half).await.unwrap();
+        let id = newcomer.unwrap_or(6 - leader - removed);
+        let member =
+            Member { id, peer_address: cluster.store(id).peer_address().to_string(), api_address: "new".into(), role: MemberRole::Voter };
+        cluster.store(leader).add_member(member, TIMEOUT).await.unwrap();
+        let members = until("the change shows", || {
+            Some(cluster.store(leader).status().members).filter(|members| members.iter().any(|member| member.api_address == "new"))
+        })
+        .await;
+        assert!(members.iter().all(|member| member.id != removed), "{newcomer:?}: {members:?}");
+        cluster.close_all().await;
+    }
+}
+
+#[tokio::test]
+async fn a_change_that_was_decided_for_other_members_is_not_made() {
+    let cluster = Cluster::start(3).await;
+    let (leader, removed) = (cluster.leader().await, cluster.follower().await);
+    let core = cluster.store(leader).core();
+    let before = core.metrics().membership_config;
+    cluster.store(leader).remove_member(removed, TIMEOUT).await.unwrap();
+    // its new address, which would bring it back
+    let late = ChangeMembers::SetNodes(BTreeMap::from([(removed, before.get_node(&removed).unwrap().clone())]));
+    assert_ne!(core.change(&before, late).await, Response::Done);
+    cluster.close_all().await;
+}
+
+#[tokio::test]
+async fn a_member_that_does_not_lead_refuses_no_removal() {
+    let cluster = Cluster::start(3).await;
+    let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+    let answer = cluster.store(follower).core().remove_member_as_leader(leader).await;
+    assert_eq!(answer, Response::NotLeader { maybe_proposed: false });
     cluster.close_all().await;
 }
