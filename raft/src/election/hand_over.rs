@@ -1,19 +1,20 @@
 //! A leader hands over to another member.
 //!
 //! From that moment raft neither beats nor takes entries, and it cannot be called back: if the successor does not take over, the group has no
-//! leader until its timers elect one. So the successor must first show that it is ready.
+//! leader until its timers elect one. So the successor must first show that it is ready. And as the old leader may be the only one that can be
+//! elected, its raft is started again if nobody has replaced it in time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::command::NodeId;
+use crate::command::{NodeId, Term};
 use crate::core::Core;
 use crate::network::messages::{Request, Response};
 use crate::raft_types::{LogId, Metrics};
 use crate::replication::members::living;
 use crate::runtime::clock;
-use crate::types::StoreError;
+use crate::types::{Leadership, StoreError};
 
 /// How long a successor may take to answer and to catch up.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -55,9 +56,12 @@ impl Core {
             Ok(successor) => successor,
             Err(response) => return response,
         };
+        let term = self.leadership.borrow().term;
         if self.raft().trigger().transfer_leader(successor).await.is_err() {
             return Response::NotLeader { maybe_proposed: true };
         }
+        // a task of its own: the caller may give up before
+        tokio::spawn(Arc::clone(self).resign_unless_replaced(term));
         // raft falls silent now, so that the others elect somebody if the one that was asked does not take over
         self.peers.repeats.lock().stop();
         let mut leadership = self.leadership.clone();
@@ -70,6 +74,22 @@ impl Core {
             // the store has closed, and nobody knows here who leads
             Ok(None) => Response::NotLeader { maybe_proposed: true },
             Err(_elapsed) => Response::Refused(format!("member {successor} did not take over")),
+        }
+    }
+
+    /// Makes a leader that has handed over in `term`, and that nobody replaces, a member that can be a candidate again.
+    async fn resign_unless_replaced(self: Arc<Self>, term: Term) {
+        let is_replaced = |now: &Leadership| now.term != term || now.leader != Some(self.config.node_id);
+        let mut leadership = self.leadership.clone();
+        let waiting = async { drop(tokio::time::timeout(TRANSFER_TIMEOUT, leadership.wait_for(is_replaced)).await) };
+        self.closing.run_until_cancelled(waiting).await;
+        let _turn = self.raft_core.turn.lock().await;
+        if self.closing.is_cancelled() || is_replaced(&self.leadership.borrow()) {
+            return;
+        }
+        tracing::warn!(raft_term = term, "Nobody has taken over from this member, so it may stand again itself");
+        if let Err(error) = self.start_again(self.raft_core.timers()).await {
+            tracing::warn!(%error, "Could not end a hand-over that has failed");
         }
     }
 

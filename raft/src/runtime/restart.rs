@@ -1,4 +1,4 @@
-//! Starting raft again on this member: with other timers, and when it may ask for votes. [`super::raft_core`] says why.
+//! Starting raft again on this member, with other timers or to end a hand-over, and when it may ask for votes. [`super::raft_core`] says why.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -34,13 +34,22 @@ impl Core {
     }
 
     async fn exchange(self: &Arc<Self>, timers: Timers) -> Result<(), StoreError> {
-        if let Some(reason) = self.read_only.lock().clone() {
-            return Err(StoreError::ReadOnly(reason));
-        }
-        if self.leadership.borrow().leader == Some(self.config.node_id) {
+        let has_stopped = self.read_only.lock().is_some();
+        if !has_stopped && self.leadership.borrow().leader == Some(self.config.node_id) {
             // without a member to hand over to, the others elect a leader, as after a crash
             let handed_over = self.transfer_as_leader(None).await;
             tracing::debug!(?handed_over, "Raft is about to be started again with other timers");
+        }
+        self.start_again(timers).await
+    }
+
+    /// Puts another core in, which does not lead. The caller has the turn.
+    ///
+    /// # Errors
+    /// As [`Core::go_on_with`].
+    pub(crate) async fn start_again(self: &Arc<Self>, timers: Timers) -> Result<(), StoreError> {
+        if let Some(reason) = self.read_only.lock().clone() {
+            return Err(StoreError::ReadOnly(reason));
         }
         let log = self.log.open().filter(|_| !self.closing.is_cancelled()).ok_or(StoreError::Closed)?;
         self.raft_core.is_between_cores.store(true, Ordering::Release);
@@ -64,7 +73,7 @@ impl Core {
 
     /// Ends the core, waits until it has let go of everything, and starts another one, which does not ask for votes yet.
     async fn start_another(&self, timers: Timers, log: LogStore) -> Result<Raft, String> {
-        let failed = |error: &dyn std::fmt::Display| format!("raft could not be started again with other timers: {error}");
+        let failed = |error: &dyn std::fmt::Display| format!("raft could not be started again: {error}");
         self.raft().shutdown().await.map_err(|error| failed(&error))?;
         let returned = std::mem::replace(&mut *self.raft_core.state_machine.lock(), oneshot::channel().1);
         let returned = tokio::time::timeout(TIMEOUT, returned).await.map_err(|_elapsed| failed(&"the state is still in use"))?;

@@ -83,3 +83,36 @@ async fn members_in_doubt_that_got_the_log_late_replace_a_leader_whose_hand_over
     revision(cluster.store(old).txn(put("a", "1"), TIMEOUT).await.unwrap());
     cluster.close_all().await;
 }
+
+/// So it is when the others lose their power just then, and with it the last entries.
+#[tokio::test]
+async fn a_leader_whose_hand_over_failed_is_elected_again_if_nobody_else_can_be() {
+    let cluster = Cluster::start(3).await;
+    let old = cluster.leader().await;
+    let written = revision(cluster.store(old).txn(put("a", "1"), TIMEOUT).await.unwrap());
+    let term = cluster.store(old).leadership().borrow().term;
+    let others: Vec<_> = cluster.stores.iter().filter(|(id, _)| **id != old).map(|(_, store)| store.core()).collect();
+    for core in &others {
+        *core.voting_right.lock() = VotingRight::Abstains;
+        core.let_elect();
+    }
+    let refusal = cluster.store(old).step_down().await.unwrap_err();
+    assert!(refusal.to_string().ends_with("did not take over"), "{refusal}");
+    // they vote, and still do not stand
+    others.iter().for_each(|core| *core.voting_right.lock() = VotingRight::Full);
+    let leads_again = |now: &Leadership| now.established && now.term > term;
+    until("it leads again", || leads_again(&cluster.store(old).leadership().borrow()).then_some(())).await;
+    let next = async {
+        // the news that the group has a quorum again may come a moment later
+        let mut attempts = tokio::time::interval(Duration::from_millis(20));
+        loop {
+            attempts.tick().await;
+            match cluster.store(old).txn(put("a", "2"), TIMEOUT).await {
+                Err(StoreError::Unavailable(_)) => {}
+                answer => return revision(answer.unwrap()),
+            }
+        }
+    };
+    assert!(tokio::time::timeout(TIMEOUT, next).await.unwrap() > written);
+    cluster.close_all().await;
+}
