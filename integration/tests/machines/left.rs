@@ -14,6 +14,13 @@ fn lines(program: &str, words: &str) -> Result<Vec<String>> {
     Ok(printed.lines().map(|line| format!("{program}: {line}")).collect())
 }
 
+/// What `ip` prints, without what it says of carriers: the kernel notes those up to a second late, also for links that were made before.
+fn without_carriers(words: &str) -> Result<Vec<String>> {
+    let stays = |word: &&str| !["UP", "DOWN", "UNKNOWN", "LOWERLAYERDOWN", "linkdown"].contains(word);
+    let shown = |line: &String| format!("{} ({words})", line.split_whitespace().filter(stays).collect::<Vec<_>>().join(" "));
+    Ok(lines("ip", words)?.iter().map(shown).collect())
+}
+
 fn read(path: &str) -> String {
     std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned()).unwrap_or_default()
 }
@@ -24,8 +31,10 @@ impl Left {
     /// # Errors
     /// A program that shows it is missing.
     pub(crate) fn look(cluster: &str) -> Result<Self> {
-        let mut all = lines("ip", "-4 -brief addr")?;
-        all.extend(lines("ip", "-4 route show table all")?);
+        let mut all = without_carriers("-4 -brief addr")?;
+        // those that are switched on
+        all.extend(without_carriers("-4 -brief addr show up")?);
+        all.extend(without_carriers("-4 route show table all")?);
         all.extend(lines("ip", "-4 rule")?);
         all.extend(lines("nft", "--stateless list ruleset")?);
         // `proc(5)`: the fifth word of mountinfo is where it is mounted
