@@ -5,7 +5,8 @@
 //! cargo test --workspace --test real_machines
 //! ```
 //!
-//! Settings: `TRIERARCH_BINARY`; `TRIERARCH_OLDER`, the program of an earlier release: then the upgrade from it is tried instead.
+//! Settings: `TRIERARCH_BINARY`; `TRIERARCH_OLDER`, the program of an earlier release: then the upgrade from it is tried instead. The first
+//! release runs no pods on a disk of which less than a tenth is free.
 
 #![allow(clippy::print_stdout, reason = "a test runner talks to people")]
 
