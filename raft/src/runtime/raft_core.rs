@@ -1,5 +1,5 @@
-//! Raft's core on this member. It can be taken out and put in again with other timers, which openraft cannot change while it runs; the log,
-//! the state, readers and connections stay.
+//! Raft's core on this member. It can be taken out and put in again for what openraft cannot do while it runs: change its timers, or take
+//! a hand-over back. The log, the state, readers and connections stay.
 //!
 //! For the group this is a member that was started again, only in milliseconds and without having lost anything: whatever was in flight
 //! ends as it does when a leader dies, and is retried by the same rules. A leader hands leadership over before.
