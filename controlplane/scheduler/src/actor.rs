@@ -7,6 +7,7 @@ use std::time::Duration;
 use actix::{
     Actor, ActorContext, ActorFutureExt, Addr, Arbiter, AsyncContext, Context, Handler, Message, SpawnHandle, StreamHandler, WrapFuture,
 };
+use futures::StreamExt as _;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
@@ -16,6 +17,7 @@ use trierarch_api::status::Reason;
 use crate::cluster::{Notice, SchedulerCluster};
 use crate::core::{Config, Core, Effect};
 use crate::pod::PodInfo;
+use crate::writers::Writers;
 
 /// Tells the time.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
@@ -25,12 +27,15 @@ const MAILBOX: usize = 2;
 /// Decisions in a row before changes and outcomes are heard again.
 const BATCH: usize = 64;
 const NOTICES_AT_ONCE: usize = 256;
+/// Of one pod.
+const VICTIMS_AT_ONCE: usize = 8;
 
 /// The scheduler of a leading master.
 pub struct Scheduler {
     core: Core,
     cluster: Arc<dyn SchedulerCluster>,
     clock: Clock,
+    writers: Writers,
     in_flight: usize,
     timer: Option<(Timestamp, SpawnHandle)>,
     again: bool,
@@ -55,7 +60,8 @@ impl Scheduler {
         let (ready, started) = oneshot::channel();
         arbiter.spawn(async move {
             let core = Core::lean(config);
-            let actor = Self { core, cluster, clock, in_flight: 0, timer: None, again: false, events: 0 }.start();
+            let writers = Writers::start(std::thread::available_parallelism().map_or(1, usize::from));
+            let actor = Self { core, cluster, clock, writers, in_flight: 0, timer: None, again: false, events: 0 }.start();
             if ready.send(actor).is_err() {
                 tracing::debug!("Nobody waited for the scheduler to start");
             }
@@ -101,52 +107,52 @@ impl Scheduler {
     }
 
     fn perform(&mut self, effect: Effect, ctx: &mut Context<Self>) {
-        self.in_flight += 1;
         self.events = self.events.wrapping_add(1);
         let (cluster, now, serial) = (Arc::clone(&self.cluster), (self.clock)(), self.events);
         match effect {
             Effect::Bind { pod, node } => {
                 let bound = Arc::clone(&pod);
                 let work = async move { bind(&*cluster, &pod, &node, now, serial).await };
-                ctx.spawn(work.into_actor(self).map(move |succeeded, actor, ctx| {
-                    actor.in_flight -= 1;
-                    let now = (actor.clock)();
-                    actor.core.bound(&bound, succeeded, now);
-                    actor.drive(ctx);
-                }));
+                self.spawn(ctx, work, move |core, succeeded, now| core.bound(&bound, succeeded, now));
             }
             Effect::Refuse { pod, message, nominate, victims } => {
                 let work = async move {
-                    for victim in &victims {
-                        evict(&*cluster, &pod, victim, now, serial).await;
-                    }
+                    futures::stream::iter(&victims)
+                        .for_each_concurrent(VICTIMS_AT_ONCE, |victim| evict(&*cluster, &pod, victim, now, serial))
+                        .await;
                     refuse(&*cluster, &pod, "Unschedulable", &message, nominate.as_deref(), now).await;
                     tell(&*cluster, &pod, "Warning", "FailedScheduling", &message, now, serial).await;
                 };
-                self.spawn_quiet(work, ctx);
+                self.spawn(ctx, work, |_, (), _| {});
             }
             Effect::SelectNode { claims, node } => {
                 let work = async move { futures::future::join_all(claims.iter().map(|claim| cluster.select_node(claim, &node))).await };
-                ctx.spawn(work.into_actor(self).map(|outcomes, actor, ctx| {
-                    actor.in_flight -= 1;
+                self.spawn(ctx, work, |core, outcomes, now| {
                     if outcomes.iter().any(Result::is_err) {
-                        actor.core.selection_failed((actor.clock)());
+                        core.selection_failed(now);
                     }
-                    actor.drive(ctx);
-                }));
+                });
             }
             Effect::Gate { pod } => {
                 let work = async move {
                     refuse(&*cluster, &pod, "SchedulingGated", "Scheduling is blocked due to non-empty scheduling gates", None, now).await;
                 };
-                self.spawn_quiet(work, ctx);
+                self.spawn(ctx, work, |_, (), _| {});
             }
         }
     }
 
-    fn spawn_quiet(&mut self, work: impl Future<Output = ()> + 'static, ctx: &mut Context<Self>) {
-        ctx.spawn(work.into_actor(self).map(|(), actor, ctx| {
+    /// Begins the writes of an effect; `report` tells the core how they went.
+    fn spawn<T: Send + 'static>(
+        &mut self,
+        ctx: &mut Context<Self>,
+        work: impl Future<Output = T> + Send + 'static,
+        report: impl FnOnce(&mut Core, T, Timestamp) + 'static,
+    ) {
+        self.in_flight += 1;
+        ctx.spawn(self.writers.run(self.in_flight, work).into_actor(self).map(|outcome, actor, ctx| {
             actor.in_flight -= 1;
+            report(&mut actor.core, outcome, (actor.clock)());
             actor.drive(ctx);
         }));
     }
@@ -216,7 +222,7 @@ impl Handler<Stop> for Scheduler {
 }
 
 impl Handle {
-    /// Ends the scheduler. Binds under way finish or are refused by the fence; none begins afterwards.
+    /// Ends the scheduler. Writes under way are given up or refused by the fence; nothing is decided afterwards.
     pub async fn stop(self) {
         if let Err(error) = self.actor.send(Stop).await {
             tracing::debug!(error = %error, "Scheduler had already stopped");

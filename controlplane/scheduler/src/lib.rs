@@ -21,6 +21,7 @@ pub mod snapshot;
 mod tests;
 mod topology;
 mod volumes;
+mod writers;
 
 pub use actor::{Clock, Handle, Scheduler};
 pub use cluster::{Notice, PodId, SchedulerCluster};

@@ -1,8 +1,9 @@
 //! The actor in front of a cluster in memory: pods get nodes, users are told, and nothing happens after the stop.
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on fails here")]
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -11,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{ApiError, GroupResource, IndexTerm, Object, ObjectKey, Registry, Snapshot};
-use trierarch_scheduler::{Config, Notice, PodId, Scheduler, SchedulerCluster};
+use trierarch_scheduler::{Config, Handle, Notice, PodId, Scheduler, SchedulerCluster};
 
 const PODS: GroupResource = GroupResource::new("", "pods");
 const NODES: GroupResource = GroupResource::new("", "nodes");
@@ -44,6 +45,10 @@ struct Fake {
     events: Mutex<Vec<Value>>,
     statuses: Mutex<Vec<Value>>,
     refuse_next_bind: Mutex<bool>,
+    /// Whoever holds it keeps bindings and deletions from ending.
+    hold: tokio::sync::RwLock<()>,
+    /// Where each of those began.
+    begun: Mutex<Vec<ThreadId>>,
     wrote: tokio::sync::Notify,
 }
 
@@ -55,6 +60,16 @@ impl Fake {
         let change = Arc::new(Change { resource, revision: 1, old, new: Some(Arc::clone(&new)) });
         self.subscribers.lock().retain(|subscriber| subscriber.try_send(Notice::Changed(Arc::clone(&change))).is_ok());
         new
+    }
+
+    async fn begin(&self) {
+        self.begun.lock().push(thread::current().id());
+        self.wrote.notify_waiters();
+        drop(self.hold.read().await);
+    }
+
+    async fn start(self: &Arc<Self>) -> Handle {
+        Scheduler::start(Arc::clone(self) as Arc<dyn SchedulerCluster>, Arc::new(jiff::Timestamp::now), Config::default()).await
     }
 
     fn node_of(&self, pod: &str) -> Option<String> {
@@ -92,6 +107,7 @@ impl SchedulerCluster for Fake {
         if std::mem::take(&mut *self.refuse_next_bind.lock()) {
             return Err(ApiError::unavailable("not now"));
         }
+        self.begin().await;
         let before = self.view.lock().get(&PODS, &pod.namespace, &pod.name).unwrap();
         assert_eq!(before.uid.0, pod.uid);
         let mut value = Value::clone(&before.value());
@@ -109,6 +125,7 @@ impl SchedulerCluster for Fake {
     }
 
     async fn delete_pod(&self, _: &PodId) -> Result<(), ApiError> {
+        self.begin().await;
         Ok(())
     }
 
@@ -133,8 +150,7 @@ async fn pods_get_nodes_and_users_are_told() {
     let cluster = Arc::new(Fake::default());
     cluster.put(PODS, &pod("before"));
     *cluster.refuse_next_bind.lock() = true;
-    let clock: trierarch_scheduler::Clock = Arc::new(jiff::Timestamp::now);
-    let handle = Scheduler::start(Arc::clone(&cluster) as Arc<dyn SchedulerCluster>, clock, Config::default()).await;
+    let handle = cluster.start().await;
     cluster.until("the lonely pod is refused", |cluster| !cluster.statuses.lock().is_empty()).await;
     let condition = cluster.statuses.lock()[0]["status"]["conditions"][0].clone();
     assert_eq!((condition["type"].as_str(), condition["reason"].as_str()), (Some("PodScheduled"), Some("Unschedulable")));
@@ -159,4 +175,44 @@ async fn pods_get_nodes_and_users_are_told() {
     cluster.put(NODES, &node("n2"));
     tokio::task::yield_now().await;
     assert!(cluster.node_of("full").is_none(), "nobody acts after the stop");
+}
+
+#[actix::test]
+async fn a_burst_is_bound_on_several_threads() {
+    let (cluster, at_once) = (Arc::new(Fake::default()), Config::default().in_flight_max);
+    let names: Vec<String> = (0..at_once + 20).map(|number| number.to_string()).collect();
+    for name in &names {
+        cluster.put(NODES, &node(name));
+        cluster.put(PODS, &pod(name));
+    }
+    let held = cluster.hold.write().await;
+    let _running = cluster.start().await;
+    cluster.until("all that may have begun", |cluster| cluster.begun.lock().len() == at_once).await;
+    let threads: HashSet<ThreadId> = cluster.begun.lock().iter().copied().collect();
+    assert_eq!(threads.len() > 1, thread::available_parallelism().unwrap().get() > 1);
+    drop(held);
+    cluster.until("all are told of", |cluster| cluster.events.lock().len() == names.len()).await;
+    assert!(names.iter().all(|name| cluster.node_of(name).is_some()));
+}
+
+#[actix::test]
+async fn victims_go_together_and_before_their_node_is_named() {
+    let cluster = Arc::new(Fake::default());
+    cluster.put(NODES, &node("n1"));
+    for name in ["a", "b"] {
+        let mut victim = pod(name);
+        victim["spec"]["nodeName"] = json!("n1");
+        cluster.put(PODS, &victim);
+    }
+    let mut important = pod("important");
+    important["spec"]["priority"] = json!(10);
+    important["spec"]["containers"][0]["resources"]["requests"]["cpu"] = json!("2");
+    cluster.put(PODS, &important);
+    let is_named = |cluster: &Fake| cluster.statuses.lock().iter().any(|patch| patch["status"]["nominatedNodeName"] == "n1");
+    let held = cluster.hold.write().await;
+    let _running = cluster.start().await;
+    cluster.until("both are being deleted", |cluster| cluster.begun.lock().len() == 2).await;
+    assert!(!is_named(&cluster));
+    drop(held);
+    cluster.until("the node is named", is_named).await;
 }

@@ -1,0 +1,79 @@
+//! Threads for the scheduler's writes. A write passes the API server's pipeline on the thread that awaits it, and costs more than its decision:
+//! in a burst, one thread for both would leave other cores idle, and fall behind the changes that it must hear.
+
+use actix::Arbiter;
+use futures::FutureExt as _;
+use futures::future::Either;
+
+/// The writes of a preemption cost four to five times what it takes to hear and decide it.
+const THREADS_MAX: usize = 4;
+/// With more effects under way the scheduler is behind. Until then they are performed where they were decided: changing threads costs a tenth.
+const AT_HOME_MAX: usize = 160;
+
+pub(crate) struct Writers {
+    threads: Vec<Arbiter>,
+    next: usize,
+}
+
+impl Writers {
+    /// For a machine with so many cores, inside an actix `System`.
+    pub(crate) fn start(cores: usize) -> Self {
+        let count = if cores > 1 { cores.min(THREADS_MAX) } else { 0 };
+        Self { threads: (0..count).map(|_| Arbiter::new()).collect(), next: 0 }
+    }
+
+    /// Performs one of `in_flight` effects. Wherever it runs, it ends when what is returned is dropped.
+    pub(crate) fn run<W>(&mut self, in_flight: usize, work: W) -> impl Future<Output = W::Output> + use<W>
+    where
+        W: Future<Output: Send> + Send + 'static,
+    {
+        if in_flight <= AT_HOME_MAX || self.threads.is_empty() {
+            return Either::Left(work);
+        }
+        self.next = (self.next + 1) % self.threads.len();
+        let (work, outcome) = work.remote_handle();
+        self.threads[self.next].spawn(work);
+        Either::Right(outcome)
+    }
+}
+
+impl Drop for Writers {
+    fn drop(&mut self) {
+        for thread in &self.threads {
+            thread.stop();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashSet;
+    use std::thread;
+
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    #[actix::test]
+    async fn only_a_burst_goes_to_other_threads_and_only_with_other_cores() {
+        for (cores, in_flight, others) in [(1, 1000, 0), (2, AT_HOME_MAX, 0), (2, AT_HOME_MAX + 1, 2), (32, 1000, THREADS_MAX)] {
+            let (mut writers, mut used) = (Writers::start(cores), HashSet::new());
+            for _ in 0..10 {
+                used.insert(writers.run(in_flight, async { thread::current().id() }).await);
+            }
+            let at_home = used.remove(&thread::current().id());
+            assert_eq!((at_home, used.len()), (others == 0, others), "{cores} cores, {in_flight} in flight");
+        }
+    }
+
+    #[actix::test]
+    async fn a_write_ends_when_nobody_awaits_it() {
+        let mut writers = Writers::start(2);
+        let (held, released) = oneshot::channel::<()>();
+        drop(writers.run(1000, async move {
+            std::future::pending::<()>().await;
+            drop(held);
+        }));
+        assert!(tokio::time::timeout(std::time::Duration::from_secs(20), released).await.is_ok());
+    }
+}
