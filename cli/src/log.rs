@@ -6,6 +6,11 @@ use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use tracing::field::Field;
+use tracing::{Event, Subscriber};
+use tracing_subscriber::layer::{Context, SubscriberExt as _};
+use tracing_subscriber::util::SubscriberInitExt as _;
+use tracing_subscriber::{EnvFilter, Layer};
 use trierarch_runtime::private;
 
 /// The environment variable that names the file to which standard error leads, for a part of a cluster.
@@ -15,12 +20,33 @@ const BYTES_MAX: u64 = 10 << 20;
 
 /// Begins to log what `default` chooses, unless the user chooses otherwise.
 pub fn start(default: &str) {
-    let filter =
-        tracing_subscriber::EnvFilter::try_from_env("TRIERARCH_LOG").unwrap_or_else(|_unset| tracing_subscriber::EnvFilter::new(default));
-    let log = tracing_subscriber::fmt().with_env_filter(filter).with_ansi(false);
+    let chosen = EnvFilter::try_from_env("TRIERARCH_LOG").ok();
+    let routine = Routine { is_shown: chosen.is_some() };
+    let log = tracing_subscriber::fmt().with_env_filter(chosen.unwrap_or_else(|| EnvFilter::new(default))).with_ansi(false);
     match std::env::var_os(FILE).map(PathBuf::from) {
-        Some(path) => log.with_writer(move || Following { path: path.clone() }).init(),
-        None => log.with_writer(io::stderr).init(),
+        Some(path) => log.with_writer(move || Following { path: path.clone() }).finish().with(routine).init(),
+        None => log.with_writer(io::stderr).finish().with(routine).init(),
+    }
+}
+
+/// What openraft calls a fault, though a healthy group meets it at its start. One of them shares its target with real warnings.
+struct Routine {
+    is_shown: bool,
+}
+
+impl<S: Subscriber> Layer<S> for Routine {
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        let beginning = match event.metadata().target() {
+            _ if self.is_shown => return true,
+            // one that was on its way during an election
+            "openraft::core::raft_core" => "A message will be ignored because",
+            // two masters join at once; whoever asked hears of it, and asks again
+            "openraft::raft::api::management" => "the first step error",
+            _ => return true,
+        };
+        let mut is_routine = false;
+        event.record(&mut |_: &Field, text: &dyn std::fmt::Debug| is_routine |= format!("{text:?}").starts_with(beginning));
+        !is_routine
     }
 }
 
@@ -65,6 +91,22 @@ fn successor(path: &Path, current: &impl std::os::fd::AsFd, bytes_max: u64) -> i
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn routine_is_shown_only_to_whoever_asks() {
+        for (is_shown, expected) in [(false, 2), (true, 4)] {
+            let file = tempfile::NamedTempFile::new().expect("a temporary file");
+            let log = tracing_subscriber::fmt().with_writer(file.reopen().expect("opened")).finish().with(Routine { is_shown });
+            tracing::subscriber::with_default(log, || {
+                tracing::warn!(target: "openraft::core::raft_core", "A message will be ignored because {} vote changed", "Leader");
+                tracing::error!(target: "openraft::raft::api::management", "the first step error: under way");
+                tracing::warn!(target: "openraft::core::raft_core", "real: while requesting vote, error");
+                tracing::error!(target: "openraft::raft::api::management", "real: the second step error");
+            });
+            let text = std::fs::read_to_string(file.path()).expect("there");
+            assert_eq!((text.lines().count(), text.matches("real: ").count()), (expected, 2), "{text}");
+        }
+    }
 
     #[test]
     fn a_large_log_is_followed_by_another_for_everybody() {
