@@ -29,7 +29,7 @@ pub fn start(default: &str) {
     }
 }
 
-/// What openraft calls a fault, though a healthy group meets it at its start. One of them shares its target with real warnings.
+/// What openraft calls a fault, though a healthy group meets it at its start. Known by its words: real faults have the same targets.
 struct Routine {
     is_shown: bool,
 }

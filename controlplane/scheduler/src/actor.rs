@@ -27,7 +27,7 @@ const MAILBOX: usize = 2;
 /// Decisions in a row before changes and outcomes are heard again.
 const BATCH: usize = 64;
 const NOTICES_AT_ONCE: usize = 256;
-/// Of one pod.
+/// The victims of one pod do not wait for each other's three writes; a node may have a hundred.
 const VICTIMS_AT_ONCE: usize = 8;
 
 /// The scheduler of a leading master.
