@@ -21,6 +21,7 @@ mod listen;
 mod live_objects;
 pub mod options;
 mod path;
+pub mod ports;
 mod refusal;
 mod routes;
 mod sandbox;

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::config::{Backend, Config};
 use crate::options::{BackendOptions, RouteOptions};
+use crate::ports::{Port, Rule};
 use crate::refusal::Refusal;
 
 /// The complete configuration of the proxy.
@@ -42,6 +43,13 @@ pub struct Table {
     /// Whether the proxy logs each request.
     #[serde(default)]
     pub has_access_log: bool,
+    /// The listen address for the connections of [`Self::ports`].
+    #[serde(default)]
+    pub redirect_address: Option<SocketAddr>,
+    #[serde(default)]
+    pub ports: Vec<Port>,
+    #[serde(default)]
+    pub rules: Vec<Rule>,
 }
 
 /// The routes of one host.
