@@ -5,10 +5,12 @@
 //!
 //! - [`provider`] adds the curve P-521 and ECDSA with SHA-512 to ring's algorithms.
 //! - [`Verifier`] verifies the certificates of servers and clients, and [`AnyServer`] verifies nothing.
+//! - [`signature_methods!`] completes a verifier that has its own rules for certificates.
 //! - [`pem`] finds the blocks in a file, and [`certified_key`] loads a certificate with its key.
 //! - [`verify_request`] verifies a certificate signing request.
 
 mod algorithms;
+pub mod handshake;
 mod key_exchange;
 mod keys;
 mod leaf;
@@ -23,7 +25,7 @@ use rustls::crypto::CryptoProvider;
 
 pub use algorithms::{is_p521_key, verify_es512, verify_request};
 pub use keys::{KeyPairError, certified_key};
-pub use verifier::{AnyServer, Verifier};
+pub use verifier::{AnyServer, KeyPossession, Verifier};
 
 /// Returns ring's provider with the additional algorithms. ring's algorithms are preferred, because they are faster.
 pub fn provider() -> CryptoProvider {

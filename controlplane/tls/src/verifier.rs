@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::{verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -29,6 +28,11 @@ pub struct Verifier {
 /// either, because that proves nothing about a certificate that anyone could have made.
 #[derive(Debug)]
 pub struct AnyServer;
+
+/// Requests a certificate from the named CAs, or from any CA if none is named, and verifies only that the client holds
+/// its key. The server must verify the chain after the handshake, when it can explain a refusal to the client.
+#[derive(Debug, Default)]
+pub struct KeyPossession(pub Vec<DistinguishedName>);
 
 impl Verifier {
     /// Trusts the certificates in `listed`, and skips those that cannot be parsed.
@@ -90,27 +94,7 @@ impl ServerCertVerifier for Verifier {
         Ok(ServerCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, &Leaf::new(leaf).der, signature, &algorithms::supported())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, &Leaf::new(leaf).der, signature, &algorithms::supported())
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        algorithms::supported().supported_schemes()
-    }
+    crate::signature_methods!();
 }
 
 impl ClientCertVerifier for Verifier {
@@ -139,27 +123,28 @@ impl ClientCertVerifier for Verifier {
         Ok(ClientCertVerified::assertion())
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls12_signature(message, &Leaf::new(leaf).der, signature, &algorithms::supported())
+    crate::signature_methods!();
+}
+
+impl ClientCertVerifier for KeyPossession {
+    fn client_auth_mandatory(&self) -> bool {
+        false
     }
 
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        leaf: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        verify_tls13_signature(message, &Leaf::new(leaf).der, signature, &algorithms::supported())
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.0
     }
 
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        algorithms::supported().supported_schemes()
+    fn verify_client_cert(
+        &self,
+        _: &CertificateDer<'_>,
+        _: &[CertificateDer<'_>],
+        _: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
     }
+
+    crate::signature_methods!();
 }
 
 /// Converts the errors that have a TLS alert of their own.

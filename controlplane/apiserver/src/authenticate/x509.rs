@@ -2,13 +2,12 @@
 
 use std::sync::Arc;
 
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, SignatureScheme};
+use rustls::server::danger::ClientCertVerifier;
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 use trierarch_api::Subject;
 use trierarch_api::subject::SubjectError;
+use trierarch_tls::KeyPossession;
 
 use crate::authenticate::identity::{Peer, User};
 pub use crate::deprecated::authenticate_x509::*;
@@ -55,51 +54,7 @@ pub fn verifier(
 pub fn deferred_verifier(
     ca_certificates: &[CertificateDer<'static>],
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, AuthorityError> {
-    Ok(verifier(ca_certificates)?.map(|strict| Arc::new(DeferredVerifier(strict)) as _))
-}
-
-#[derive(Debug)]
-struct DeferredVerifier(Arc<dyn ClientCertVerifier>);
-
-impl ClientCertVerifier for DeferredVerifier {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.0.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
-        &self,
-        _end_entity: &CertificateDer<'_>,
-        _intermediates: &[CertificateDer<'_>],
-        _now: UnixTime,
-    ) -> Result<ClientCertVerified, rustls::Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
-    }
+    Ok(verifier(ca_certificates)?.map(|strict| Arc::new(KeyPossession(strict.root_hint_subjects().to_vec())) as _))
 }
 
 impl Verifiers {

@@ -4,14 +4,12 @@
 use std::io;
 use std::sync::Arc;
 
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::ServerConfig;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{Acceptor, NoClientAuth};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 use tokio_rustls::LazyConfigAcceptor;
 use tokio_rustls::server::TlsStream;
-use trierarch_tls::Verifier;
+use trierarch_tls::KeyPossession;
 
 use super::socket::Lent;
 use crate::certificates::Certificates;
@@ -21,10 +19,6 @@ use crate::forward::Proxy;
 /// The configurations without and with a request for a client certificate. Each has its own session cache.
 #[derive(Clone)]
 pub(crate) struct Tls([Arc<ServerConfig>; 2]);
-
-/// Verifies only that the client has its certificate's key. Each route verifies the chain against its own CAs.
-#[derive(Debug)]
-struct KeyPossession(Verifier);
 
 impl Tls {
     pub(crate) fn new(certificates: &Arc<Certificates>) -> io::Result<Self> {
@@ -37,7 +31,8 @@ impl Tls {
             config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
             io::Result::Ok(Arc::new(config))
         };
-        let requesting = KeyPossession(Verifier::new(Vec::new()));
+        // Each route verifies the chain against its own CAs.
+        let requesting = KeyPossession::default();
         Ok(Self([config(Arc::new(NoClientAuth))?, config(Arc::new(requesting))?]))
     }
 
@@ -57,46 +52,5 @@ impl Tls {
         let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
         let certificates = is_requested.then(|| PeerCertificates::new(chain.to_vec()));
         Ok((Box::new(stream), certificates))
-    }
-}
-
-impl ClientCertVerifier for KeyPossession {
-    fn client_auth_mandatory(&self) -> bool {
-        false
-    }
-
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        &[]
-    }
-
-    fn verify_client_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        Ok(ClientCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls12_signature(message, certificate, signature)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.0.verify_tls13_signature(message, certificate, signature)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.supported_verify_schemes()
     }
 }
