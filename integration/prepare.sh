@@ -75,5 +75,5 @@ prepare_tests() {
   # An installed kubectl is kept. Debian's is old (1.20), but the tests work with either.
   install_missing nft:nftables ip:iproute2 curl:curl skopeo:skopeo "$busybox:busybox-static" conntrack:conntrack iptables:iptables \
     mmdebstrap:mmdebstrap mkfs.ext4:e2fsprogs losetup:mount setpriv:util-linux kubectl:kubernetes-client git:git ssh-agent:openssh-client \
-    "$initdb:postgresql" jq:jq chromium-headless-shell:chromium-headless-shell
+    "$initdb:postgresql" jq:jq openssl:openssl chromium-headless-shell:chromium-headless-shell
 }
