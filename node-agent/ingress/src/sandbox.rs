@@ -13,6 +13,9 @@ use seccompiler::{
 
 /// The user and group of the proxy. Neither Debian nor systemd assigns this id, and it exists in a user namespace with
 /// 65,536 ids.
+///
+/// Network policies recognise the proxy by it. The agent compiles only if it equals
+/// `trierarch_network::ingress_peer::USER_ID`.
 pub const USER_ID: u32 = 65_521;
 
 /// The system calls that Tokio, the allocator and the C library's resolver use with any arguments.

@@ -11,11 +11,14 @@ use std::net::Ipv4Addr;
 
 use crate::Cidr;
 
-/// The user that owns the proxy's sockets.
+/// The user that owns the proxy's sockets. The agent compiles only if it equals `trierarch_ingress::USER_ID`.
 pub const USER_ID: u32 = 65_521;
 /// The member of a set of pods that stands for the proxies of all nodes. No packet is forwarded from or to this
 /// address.
 pub const ADDRESS: Ipv4Addr = Ipv4Addr::UNSPECIFIED;
+/// The port of the node's proxy to which the Service rules redirect all connections to Gateways. It is below 1024 so
+/// that an unprivileged process cannot take it while the proxy is not running.
+pub const GATEWAY_PORT: u16 = 980;
 /// A code point for local use (`Spec:` RFC 2474, section 6, pool 2).
 pub(crate) const DSCP: u8 = 7;
 
