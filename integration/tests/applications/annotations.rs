@@ -35,26 +35,16 @@ pub(crate) fn nginx_annotations_take_effect_and_fail_closed(scenario: &Scenario<
 }
 
 fn redirects_and_rewrites(scenario: &Scenario<'_>) -> Result<()> {
-    ingress(scenario, "secure", "/", &["ssl-redirect=true", "affinity=cookie"])?;
+    ingress(scenario, "secure", "ssl-redirect=true affinity=cookie")?;
     expect("https://secure.n.test", "welcome")?;
     expect("https://secure.n.test", "set-cookie: INGRESSCOOKIE=")?;
     expect_refusal("secure.n.test/a?b", "location: https://secure.n.test/a?b")?;
     expect("secure.n.test/.well-known/acme-challenge/a", "<TITLE>404")?;
-    ingress(
-        scenario,
-        "moved",
-        "/",
-        &["permanent-redirect=https://new.test$request_uri"],
-    )?;
+    ingress(scenario, "moved", "permanent-redirect=https://new.test$request_uri")?;
     expect_refusal("moved.n.test/a", "location: https://new.test/a")?;
-    ingress(
-        scenario,
-        "app",
-        "/app(/|$)(.*)",
-        &["rewrite-target=/cgi-bin/index.cgi/$2"],
-    )?;
+    ingress(scenario, "app/app(/|$)(.*)", "rewrite-target=/cgi-bin/index.cgi/$2")?;
     expect("app.n.test/app/a?b", "REQUEST_URI=/cgi-bin/index.cgi/a?b")?;
-    ingress(scenario, "root", "/", &["app-root=/app"])?;
+    ingress(scenario, "root", "app-root=/app")?;
     expect_refusal("root.n.test", "location: http://root.n.test/app")
 }
 
@@ -65,18 +55,17 @@ fn source_ranges_and_limits(scenario: &Scenario<'_>) -> Result<()> {
         ("mistyped", "denylist-source-range=192.0.2.0/33"),
         ("digest", "auth-type=digest"),
     ] {
-        ingress(scenario, name, "/", &[annotation])?;
+        ingress(scenario, name, annotation)?;
         expect_refusal(&format!("-H x-forwarded-for:192.0.2.1 {name}.n.test"), "403 Forbidden")?;
     }
     scenario.wait_for_output("get events", "denylist-source-range")?;
-    ingress(scenario, "limited", "/", &["limit-rpm=1"])?;
+    ingress(scenario, "limited", "limit-rpm=1")?;
     expect("limited.n.test", "welcome")?;
     expect("limited.n.test/?[1-6]", "exceeded the rate limit")?;
     ingress(
         scenario,
         "inside",
-        "/",
-        &["allowlist-source-range=10.0.0.0/8", "proxy-body-size=4"],
+        "allowlist-source-range=10.0.0.0/8 proxy-body-size=4",
     )?;
     expect("inside.n.test", "welcome")?;
     expect_refusal("-d 12345 inside.n.test", "HTTP/1.1 413")?;
@@ -87,12 +76,7 @@ fn source_ranges_and_limits(scenario: &Scenario<'_>) -> Result<()> {
 
 fn basic_authentication_and_cors(scenario: &Scenario<'_>) -> Result<()> {
     let as_ann = "-u ann:secret basic.n.test";
-    ingress(
-        scenario,
-        "basic",
-        "/",
-        &["auth-type=basic", "auth-secret=users", "enable-cors=true"],
-    )?;
+    ingress(scenario, "basic", "auth-type=basic auth-secret=users enable-cors=true")?;
     expect_refusal(as_ann, "401 Unauthorized")?;
     scenario.run("create secret generic users --from-literal auth=ann:$apr1$rXAXD6NQ$oM8d7jWDJsjY5Dya/6t9q/")?;
     expect(as_ann, "welcome")?;
@@ -108,12 +92,8 @@ fn external_authentication(scenario: &Scenario<'_>) -> Result<()> {
         "auth-url=http://auth.{}.svc.cluster.local:8080/cgi-bin/auth",
         scenario.namespace
     );
-    ingress(
-        scenario,
-        "sso",
-        "/",
-        &[&url, "auth-signin=https://$host/in", "auth-response-headers=X-User"],
-    )?;
+    let sign_in = "auth-signin=https://$host/in auth-response-headers=X-User";
+    ingress(scenario, "sso", &format!("{url} {sign_in}"))?;
     let signed_in = "-b session=valid -H x-user:root sso.n.test/?a";
     expect_refusal(signed_in, "500 Internal Server Error")?;
     scenario.run("expose pod web --name auth --port 8080")?;
@@ -136,8 +116,7 @@ fn client_certificates(scenario: &Scenario<'_>) -> Result<()> {
     ingress(
         scenario,
         "mutual",
-        "/",
-        &[&format!("auth-tls-secret={}/ca", scenario.namespace)],
+        &format!("auth-tls-secret={}/ca", scenario.namespace),
     )?;
     expect_refusal(&as_ann, "is not trusted")?;
     scenario.create("v1 Secret ca", json!({"stringData": {"ca.crt": ca.pem()}}))?;
@@ -147,10 +126,12 @@ fn client_certificates(scenario: &Scenario<'_>) -> Result<()> {
     expect_refusal("mutual.n.test", "403 Forbidden")
 }
 
-/// Creates an Ingress for the host `NAME.n.test`. Each annotation has the form `NAME=VALUE`.
-fn ingress(scenario: &Scenario<'_>, name: &str, path: &str, annotations: &[&str]) -> Result<()> {
+/// Creates an Ingress for `site`, which is `NAME` or `NAME/PATH`, on the host `NAME.n.test`. The annotations have the
+/// form `KEY=VALUE` and are separated by spaces.
+fn ingress(scenario: &Scenario<'_>, site: &str, annotations: &str) -> Result<()> {
+    let (name, path) = site.find('/').map_or((site, "/"), |slash| site.split_at(slash));
     let annotations: Map<_, _> = annotations
-        .iter()
+        .split(' ')
         .filter_map(|annotation| annotation.split_once('='))
         .map(|(key, value)| (format!("nginx.ingress.kubernetes.io/{key}"), value.into()))
         .collect();
