@@ -32,6 +32,26 @@ pub struct RouteOptions {
     pub timeouts: Timeouts,
 }
 
+impl RouteOptions {
+    pub fn authenticates(&self) -> bool {
+        self.external_auth.is_some() || self.basic_auth.is_some() || self.client_certificate.is_some()
+    }
+
+    /// Returns whether some clients are never admitted. A list that allows all of IPv4 does not count, because charts
+    /// use it to mean "no restriction".
+    pub fn restricts_clients(&self) -> bool {
+        let omits_some = |networks: &[String]| !networks.iter().any(|network| network == "0.0.0.0/0");
+        self.authenticates()
+            || !self.denied_networks.is_empty()
+            || self.allowed_networks.as_deref().is_some_and(omits_some)
+    }
+
+    /// Returns whether a request may be refused because of its client.
+    pub(crate) fn checks_clients(&self) -> bool {
+        self.restricts_clients() || self.allowed_networks.is_some() || self.rate_limit.is_some()
+    }
+}
+
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClientCertificate {
     /// The index of the trusted CA certificates in [`crate::Table::files`].
@@ -71,6 +91,8 @@ pub struct RateLimit {
     pub exempt_networks: Vec<String>,
 }
 
+/// For a [`crate::ports::Rule`], `*` has its meaning in Gateway API: it covers several labels of an origin, and in any
+/// list it also applies to requests with credentials.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Cors {
     /// Each entry is `*`, an origin, or an origin whose first label is `*`.
@@ -109,8 +131,16 @@ pub struct BackendOptions {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct BackendTls {
     pub server_name: Option<String>,
-    /// The index of the trusted CA certificates in [`crate::Table::files`]. Without it, any certificate is accepted.
+    /// The index of the trusted CA certificates in [`crate::Table::files`]. If neither this field nor one
+    /// of the following is set, any certificate is accepted.
     pub authorities: Option<usize>,
+    /// Whether the node's own CA certificates are trusted.
+    pub trusts_system_roots: bool,
+    /// If this list or `uris` has entries, the certificate needs one of them as a subject alternative name, instead of
+    /// `server_name`.
+    pub dns_names: Vec<String>,
+    pub uris: Vec<String>,
 }

@@ -89,11 +89,6 @@ fn needs_filters(options: &RouteOptions) -> bool {
     options.redirects_to_https
         || options.redirect.is_some()
         || options.app_root.is_some()
-        || options.allowed_networks.is_some()
-        || !options.denied_networks.is_empty()
-        || options.client_certificate.is_some()
-        || options.basic_auth.is_some()
-        || options.external_auth.is_some()
-        || options.rate_limit.is_some()
+        || options.checks_clients()
         || options.cors.is_some()
 }

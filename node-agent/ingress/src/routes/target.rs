@@ -33,14 +33,7 @@ impl Target {
     /// Returns whether a client could gain something by reaching the route's pods through another route.
     pub(super) fn is_protected(&self, is_tls: bool) -> bool {
         let options = &self.options;
-        self.refuses(is_tls)
-            || (!is_tls && options.redirects_to_https)
-            || options.allowed_networks.is_some()
-            || !options.denied_networks.is_empty()
-            || options.client_certificate.is_some()
-            || options.basic_auth.is_some()
-            || options.external_auth.is_some()
-            || options.rate_limit.is_some()
+        self.refuses(is_tls) || (!is_tls && options.redirects_to_https) || options.checks_clients()
     }
 
     /// Returns the path for cookies that apply to the whole route.

@@ -118,6 +118,7 @@ async fn a_pod_is_reached_over_tls_and_verified_if_the_backend_has_authorities()
             let tls = BackendTls {
                 server_name: name.map(str::to_owned),
                 authorities,
+                ..BackendTls::default()
             };
             site.change(|table| {
                 table.backends[0] = Backend {

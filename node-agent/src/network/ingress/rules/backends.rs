@@ -203,6 +203,7 @@ impl<'a> Backends<'a> {
                 }
             },
             authorities: transport.authorities,
+            ..BackendTls::default()
         });
         let index = self.list.len();
         self.list.push(Backend {

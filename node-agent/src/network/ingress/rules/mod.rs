@@ -187,7 +187,7 @@ impl<'a> Builder<'a, '_> {
                     || text.contains(['\\', '^', '$', '*', '+', '?', '(', '[', '{', '|']);
                 if options.has_regex_paths {
                     self.compiled.patterns.push((source.ingress, text));
-                } else if may_cover_more && restricts_clients(options) {
+                } else if may_cover_more && options.restricts_clients() {
                     let refusal = Some(Refusal {
                         spares_tls: false,
                         is_string_prefix: true,
@@ -338,19 +338,6 @@ impl<'a> Builder<'a, '_> {
     }
 }
 
-fn authenticates(options: &RouteOptions) -> bool {
-    options.external_auth.is_some() || options.basic_auth.is_some() || options.client_certificate.is_some()
-}
-
-fn restricts_clients(options: &RouteOptions) -> bool {
-    authenticates(options)
-        || options
-            .allowed_networks
-            .as_ref()
-            .is_some_and(|networks| !networks.iter().any(|network| network == "0.0.0.0/0"))
-        || !options.denied_networks.is_empty()
-}
-
 /// Returns the backend for a path of a host, if the route passes requests on unchanged and without authentication.
 ///
 /// A route for `/` does not count. It is usually an application that responds with status 200 to any path.
@@ -367,6 +354,6 @@ fn open_backend(table: &Table, host: &str, path: &str, is_trusted: impl Fn(&str)
     });
     let (_, route) = trusted.min_by_key(|(unmatched, route)| (*unmatched, !route.is_exact))?;
     let options = &table.options[route.options?];
-    let is_open = !authenticates(options) && options.redirect.is_none() && options.rewrite.is_none();
+    let is_open = !options.authenticates() && options.redirect.is_none() && options.rewrite.is_none();
     route.backend.filter(|_| is_open)
 }
