@@ -1,0 +1,92 @@
+//! Selects and validates the Gateways of our classes.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+
+use serde_json::Value;
+use trierarch_api::json::{has, items, members, str_field};
+use trierarch_api::names;
+
+use crate::fields::{Problem, precedence, text_or};
+use crate::grants::Grants;
+use crate::input::{CONTROLLER_NAME, Name, Objects};
+use crate::listener::{self, DeclaredListener};
+use crate::model::Gateway;
+
+pub(crate) fn our_classes<'a>(objects: &Objects<'a>) -> impl Iterator<Item = &'a Value> {
+    objects
+        .classes
+        .iter()
+        .copied()
+        .filter(|class| class["spec"]["controllerName"] == CONTROLLER_NAME)
+}
+
+pub(crate) fn class_rejection(class: &Value) -> Option<Problem> {
+    has(&class["spec"], "parametersRef").then(|| {
+        Problem::new(
+            "InvalidParameters",
+            "the parametersRef of the GatewayClass is not supported",
+        )
+    })
+}
+
+/// Returns our Gateways, oldest first, with only their declared listeners.
+pub(crate) fn read_all<'a>(objects: &Objects<'a>, grants: &Grants<'a>) -> Vec<Gateway<'a>> {
+    let classes: HashMap<_, _> = our_classes(objects)
+        .map(|class| (Name::of(class).name, class))
+        .collect();
+    let mut gateways = Vec::from_iter(objects.gateways.iter().filter_map(|&object| {
+        let class = classes.get(str_field(&object["spec"], "gatewayClassName"))?;
+        Some(Gateway {
+            object,
+            name: Name::of(object),
+            listeners: Vec::new(),
+            declared: listener::read_all(object, grants),
+            rejection: class_rejection(class).or_else(|| rejection(&object["spec"])),
+        })
+    }));
+    gateways.sort_by_cached_key(|gateway| precedence(gateway.object));
+    gateways
+}
+
+fn rejection(spec: &Value) -> Option<Problem> {
+    let infrastructure = &spec["infrastructure"];
+    if has(infrastructure, "parametersRef") {
+        return Some(Problem::new(
+            "InvalidParameters",
+            "infrastructure.parametersRef is not supported",
+        ));
+    }
+    for field in ["labels", "annotations"] {
+        for (key, value) in members(infrastructure, field) {
+            let is_valid = |value| field == "annotations" || names::label_value(value).is_empty();
+            if !names::qualified_name(key).is_empty() || !value.as_str().is_some_and(is_valid) {
+                return Some(Problem::new(
+                    "Invalid",
+                    format!("{key:?} in infrastructure.{field} is invalid"),
+                ));
+            }
+        }
+    }
+    let address = items(spec, "addresses").find(|address| {
+        let value = text_or(address, "value", "");
+        text_or(address, "type", "IPAddress") != "IPAddress" || !(value.is_empty() || value.parse::<IpAddr>().is_ok())
+    })?;
+    Some(Problem::new(
+        "UnsupportedAddress",
+        format!("{address} is not an IP address"),
+    ))
+}
+
+impl<'a> Gateway<'a> {
+    pub(crate) fn accepted_listeners(&self) -> impl Iterator<Item = &DeclaredListener<'a>> {
+        self.declared
+            .iter()
+            .filter(|listener| self.rejection.is_none() && listener.rejection.is_none())
+    }
+
+    pub(crate) fn requested_addresses(&self) -> impl Iterator<Item = &'a str> {
+        let values = items(&self.object["spec"], "addresses").map(|address| str_field(address, "value"));
+        values.filter(|value| !value.is_empty())
+    }
+}
