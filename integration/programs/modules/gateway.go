@@ -1,0 +1,9 @@
+//go:build tools
+
+// Package programs keeps the dependencies of integration/gateway-conformance in go.mod.
+package programs
+
+import (
+	_ "sigs.k8s.io/gateway-api/conformance"
+	_ "sigs.k8s.io/gateway-api/conformance/echo-basic"
+)
