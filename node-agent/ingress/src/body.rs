@@ -13,6 +13,7 @@ use crate::backend::Lease;
 use crate::client::InFlight;
 use crate::failure::{BoxError, Failure};
 use crate::filters::Admitted;
+use crate::gateway::Selection;
 use crate::shares::Share;
 use crate::telemetry::Record;
 
@@ -28,6 +29,24 @@ pub(crate) struct Exchange {
     pub(crate) share: Option<Share>,
     /// How long the backend may be silent.
     pub(crate) read_timeout: Option<Duration>,
+    /// The rule of a port, until the response's head is complete.
+    pub(crate) selection: Option<Selection>,
+    pub(crate) deadline: Deadline,
+}
+
+/// The time by which the whole response must have arrived.
+pub(crate) struct Deadline(Option<Pin<Box<Sleep>>>);
+
+impl Deadline {
+    pub(crate) fn after(limit: Option<Duration>) -> Self {
+        Self(limit.map(|limit| Box::pin(tokio::time::sleep(limit))))
+    }
+
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<()> {
+        self.0
+            .as_mut()
+            .map_or(Poll::Pending, |sleep| sleep.as_mut().poll(context))
+    }
 }
 
 pub(crate) struct ResponseBody {
@@ -61,6 +80,9 @@ impl Body for ResponseBody {
         let Some(exchange) = &mut this.exchange else {
             return Poll::Ready(None);
         };
+        if exchange.deadline.poll(context).is_ready() {
+            return Poll::Ready(Some(Err(Failure::BackendTimeout.describe().1.into())));
+        }
         match (Pin::new(&mut this.content).poll_frame(context), exchange.read_timeout) {
             (Poll::Ready(Some(Ok(frame))), _) => {
                 this.silence = None;

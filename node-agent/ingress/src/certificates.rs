@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use rustls::ServerConfig;
 use rustls::pki_types::CertificateDer;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
@@ -13,15 +14,22 @@ use x509_parser::extensions::GeneralName;
 use crate::routes::wildcard_of;
 use crate::table::{Binding, KeyPair};
 
+pub(crate) const HTTP_PROTOCOLS: [&str; 3] = ["h2", "http/1.1", "http/1.0"];
+
 #[derive(Debug, Default)]
 pub(crate) struct Certificates(ArcSwap<HashMap<String, Arc<CertifiedKey>>>);
 
 /// A key pair, parsed once for all hosts that use it.
-struct ParsedKeyPair {
+#[derive(Debug)]
+pub(crate) struct ParsedKeyPair {
     key: Arc<CertifiedKey>,
     /// The DNS names in the certificate's subject alternative names, or else its common name, in lower case.
     names: HashSet<String>,
 }
+
+/// The key pairs of one [`crate::ports::Listener`].
+#[derive(Debug)]
+struct ListenerKeys(Vec<Arc<ParsedKeyPair>>);
 
 impl Certificates {
     /// Installs the usable certificates. Returns each problem with the index of its binding.
@@ -58,7 +66,7 @@ impl Certificates {
 }
 
 impl ParsedKeyPair {
-    fn new(pair: &KeyPair) -> Result<Self, String> {
+    pub(crate) fn new(pair: &KeyPair) -> Result<Self, String> {
         let loaded = trierarch_tls::certified_key(pair.chain_pem.as_bytes(), pair.key_pem.as_bytes());
         let key = loaded.map_err(|error| match error {
             KeyPairError::NoKey => "the Secret does not exist, or has no private key in tls.key".to_owned(),
@@ -98,6 +106,33 @@ fn dns_names(certificate: &CertificateDer<'_>) -> Option<HashSet<String>> {
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
         self.find(hello.server_name().unwrap_or_default())
+    }
+}
+
+/// Returns the TLS configuration of a listener, if it has a key pair.
+pub(crate) fn listener_config(keys: Vec<Arc<ParsedKeyPair>>, is_http: bool) -> Option<Arc<ServerConfig>> {
+    keys.first()?;
+    let mut config = ServerConfig::builder_with_provider(trierarch_tls::provider().into())
+        .with_safe_default_protocol_versions()
+        .ok()?
+        .with_no_client_auth()
+        .with_cert_resolver(Arc::new(ListenerKeys(keys)));
+    if is_http {
+        config.alpn_protocols = HTTP_PROTOCOLS.map(Vec::from).into();
+    }
+    Some(Arc::new(config))
+}
+
+impl ResolvesServerCert for ListenerKeys {
+    /// Of the keys that the client supports, prefers one for exactly its server name, then a wildcard, then the first.
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let (name, schemes) = (hello.server_name().unwrap_or_default(), hello.signature_schemes());
+        let supported = self
+            .0
+            .iter()
+            .filter(|pair| pair.key.key.choose_scheme(schemes).is_some());
+        let best = supported.min_by_key(|pair| (!pair.names.contains(name), !pair.is_valid_for(name)))?;
+        Some(Arc::clone(&best.key))
     }
 }
 

@@ -1,6 +1,6 @@
 //! What the requests of one client connection have in common.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
@@ -15,6 +15,14 @@ pub(crate) struct Client {
     /// Present if the handshake requested a certificate.
     pub(crate) certificates: Option<PeerCertificates>,
     pub(crate) activity: Activity,
+    /// Present if the connection is for a [`crate::ports::Port`].
+    pub(crate) entrance: Option<Entrance>,
+}
+
+pub(crate) struct Entrance {
+    pub(crate) destination: SocketAddr,
+    /// `None` without TLS, and empty if the client sent no name.
+    pub(crate) server_name: Option<String>,
 }
 
 #[derive(Default)]

@@ -11,17 +11,18 @@ use std::time::Duration;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tokio_util::task::TaskTracker;
 
 use crate::certificates::Certificates;
 use crate::config::Outcome;
 use crate::forward::Proxy;
 use crate::handover::{self, SocketFile};
+use crate::listen::{self, Kind, Limits};
 use crate::live_objects::{self, COUNTS_SOCKET, METRICS_SOCKET};
+use crate::sandbox;
 use crate::table::{Binding, KeyPair, Table};
 use crate::telemetry::{LOG_DIRECTORY, LogFile};
-use crate::{listen, sandbox};
 
 /// How long the access log may take to write its last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -57,7 +58,7 @@ pub fn run(directory: &Path, ready: fn()) -> io::Result<()> {
     std::env::set_current_dir(directory)?;
     let inherited = handover::predecessor_listeners();
     let (control, socket_file) = SocketFile::bind(inherited.is_some())?;
-    let [counts, metrics] = [COUNTS_SOCKET, METRICS_SOCKET].map(|name| {
+    let [counts, metrics, demand] = [COUNTS_SOCKET, METRICS_SOCKET, crate::DEMAND_SOCKET].map(|name| {
         let _left_by_another_proxy = std::fs::remove_file(name);
         std::os::unix::net::UnixListener::bind(name)
     });
@@ -77,6 +78,7 @@ pub fn run(directory: &Path, ready: fn()) -> io::Result<()> {
             Arc::clone(&proxy),
             live_objects::metrics,
         ));
+        tokio::spawn(proxy.demand().serve(register(demand?)?));
         server.log_file = log_directory.ok().map(|directory| LogFile { directory });
         ready();
         match inherited.transpose() {
@@ -119,7 +121,8 @@ pub(crate) struct Server {
     /// endpoints change often.
     cached_certificates: (Vec<KeyPair>, Vec<Binding>),
     certificate_problems: Vec<(usize, String)>,
-    is_listening: [bool; 2],
+    /// The open sockets for HTTP, HTTPS and redirected connections. Dropping one closes it and drains its connections.
+    sockets: [Option<(SocketAddr, DropGuard)>; 3],
     /// The listeners of the previous proxy, until the first table arrives.
     inherited: Vec<std::net::TcpListener>,
     log_file: Option<LogFile>,
@@ -130,7 +133,7 @@ pub(crate) struct Server {
 impl Server {
     pub(crate) fn new() -> io::Result<Self> {
         let certificates = Arc::<Certificates>::default();
-        let (given, is_open, listeners, stop) = Default::default();
+        let (given, sockets, listeners, stop) = Default::default();
         Ok(Self {
             proxy: Arc::new(Proxy::new()),
             tls: listen::Tls::new(&certificates)?,
@@ -139,7 +142,7 @@ impl Server {
             certificate_problems: Vec::new(),
             inherited: Vec::new(),
             log_file: None,
-            is_listening: is_open,
+            sockets,
             listeners,
             stop,
         })
@@ -159,8 +162,7 @@ impl Server {
             // A killed agent may leave an incomplete line.
             while agent.read_line(&mut line).await.is_ok() && line.ends_with('\n') {
                 let config = Table::parse(&std::mem::take(&mut line));
-                let Some(config) = config.filter(|config| config.program == program() && !config.hosts.is_empty())
-                else {
+                let Some(config) = config.filter(|config| config.program == program() && !config.is_empty()) else {
                     return drop(control);
                 };
                 let _the_next_read_tells = agent
@@ -185,19 +187,24 @@ impl Server {
         let access_log = self.log_file.as_ref().filter(|_| config.has_access_log);
         self.proxy.telemetry.configure(access_log);
         let inherited = std::mem::take(&mut self.inherited);
-        let ports = config
-            .addresses
-            .into_iter()
-            .flatten()
-            .zip([None, Some(self.tls.clone())])
-            .zip(&mut self.is_listening);
-        for ((address, tls), is_port_listening) in ports.filter(|(_, is_open)| !**is_open) {
+        let [http, https] = config.addresses.map_or([None; 2], |both| both.map(Some));
+        let wanted = [
+            (http, Kind::Http),
+            (https, Kind::Https(self.tls.clone())),
+            (config.redirect_address, Kind::Redirected),
+        ];
+        for ((address, kind), socket) in wanted.into_iter().zip(&mut self.sockets) {
+            socket.take_if(|(open, _)| Some(*open) != address);
+            let Some(address) = address.filter(|_| socket.is_none()) else {
+                continue;
+            };
             match open_port(address, &inherited) {
                 Ok(listener) => {
-                    tracing::info!(%address, "Started serving Ingresses");
+                    tracing::info!(%address, "Opened a port of the proxy");
+                    let (proxy, stop) = (Arc::clone(&self.proxy), self.stop.child_token());
+                    *socket = Some((address, stop.clone().drop_guard()));
                     self.listeners
-                        .spawn(listen::serve(listener, tls, Arc::clone(&self.proxy), self.stop.clone()));
-                    *is_port_listening = true;
+                        .spawn(listen::serve(Limits::default(), listener, kind, proxy, stop));
                 }
                 Err(error) => outcome.closed = Some(format!("cannot listen on {address}: {error}")),
             }

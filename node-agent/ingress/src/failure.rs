@@ -22,6 +22,10 @@ pub(crate) enum Failure {
     NoEndpoint,
     BackendTimeout,
     Loop,
+    NoRule,
+    InvalidRule,
+    Misdirected,
+    TooCostly,
 }
 
 impl Failure {
@@ -50,11 +54,41 @@ impl Failure {
                 "the Service has no ready pod on this port",
             ),
             Self::BackendTimeout => (StatusCode::GATEWAY_TIMEOUT, "the pod did not respond in time"),
+            Self::NoRule => (StatusCode::NOT_FOUND, "no route matches this request"),
+            Self::InvalidRule => (
+                StatusCode::INTERNAL_SERVER_ERROR,
+                "the route's backend or filter is not valid; see its status",
+            ),
+            Self::Misdirected => (StatusCode::MISDIRECTED_REQUEST, "this host needs another connection"),
+            Self::TooCostly => (
+                StatusCode::BAD_REQUEST,
+                "the request is too long for this host's matches",
+            ),
             Self::Loop => (
                 StatusCode::LOOP_DETECTED,
                 "the external name leads back to this Ingress",
             ),
         }
+    }
+
+    /// Returns the failure as a gRPC status (`Spec:` gRPC over HTTP/2, "Trailers-Only").
+    pub(crate) fn grpc_response(self) -> Response<Bytes> {
+        let code = match self {
+            Self::ClientTimeout | Self::BackendTimeout => "4", // DEADLINE_EXCEEDED
+            Self::ShareExceeded | Self::TooCostly => "8",      // RESOURCE_EXHAUSTED
+            Self::NoRule => "12",                              // UNIMPLEMENTED
+            Self::InvalidTarget | Self::InvalidBody => "13",   // INTERNAL
+            _ => "14",                                         // UNAVAILABLE
+        };
+        let mut response = Response::default();
+        for (name, value) in [
+            ("content-type", "application/grpc"),
+            ("grpc-status", code),
+            ("grpc-message", self.describe().1),
+        ] {
+            response.headers_mut().insert(name, HeaderValue::from_static(value));
+        }
+        response
     }
 
     pub(crate) fn response(self) -> Response<Bytes> {

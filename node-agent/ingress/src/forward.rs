@@ -15,10 +15,11 @@ use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
 
 use crate::backend::{self, Upload};
-use crate::body::{Content, Exchange, ResponseBody};
+use crate::body::{Content, Deadline, Exchange, ResponseBody};
 use crate::client::{Client, InFlight};
 use crate::failure::Failure;
 use crate::filters::{Admitted, Facts, Filters};
+use crate::gateway::Selection;
 use crate::options::Timeouts;
 use crate::routes::{self, Routes, Target};
 use crate::shares::Shares;
@@ -38,6 +39,11 @@ pub(crate) struct Proxy {
     streams: Arc<Shares>,
 }
 
+enum Route<'a> {
+    Ingress(Arc<Target>),
+    Gateway(&'a Selection),
+}
+
 impl Proxy {
     pub(crate) fn new() -> Self {
         Self {
@@ -47,6 +53,10 @@ impl Proxy {
             tunnels: Shares::new(TUNNELS_MAX),
             streams: Shares::new(STREAMS_MAX),
         }
+    }
+
+    pub(crate) fn demand(&self) -> Arc<backend::Demand> {
+        Arc::clone(&self.builder.lock().backends.demand)
     }
 
     /// Replaces the routes for new requests.
@@ -63,15 +73,24 @@ impl Proxy {
             lease: None,
             share: None,
             read_timeout: None,
+            selection: None,
+            deadline: Deadline::after(None),
         });
         let (version, upgrade) = (request.version(), request.extensions_mut().remove::<OnUpgrade>());
         let has_body = !request.body().is_end_stream();
-        let mut response =
-            (self.forward(request, &mut exchange).await).unwrap_or_else(|failure| own(failure.response()));
+        let wants_grpc_status = exchange.request.0.entrance.is_some() && backend::is_grpc(request.headers());
+        let (status, mut response) = match self.forward(request, &mut exchange).await {
+            Ok(response) => (response.status(), response),
+            Err(failure) if wants_grpc_status => (failure.describe().0, own(failure.grpc_response())),
+            Err(failure) => (failure.describe().0, own(failure.response())),
+        };
+        if let Some(selection) = exchange.selection.take() {
+            selection.finish(response.headers_mut());
+        }
         if let Some(admitted) = &exchange.admitted {
             admitted.finish(response.headers_mut());
         }
-        exchange.record.set_status(response.status());
+        exchange.record.set_status(status);
         *response.version_mut() = Version::HTTP_11;
         if let Some(client) = upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
             tokio::spawn(run_tunnel(client, hyper::upgrade::on(&mut response), exchange));
@@ -95,17 +114,28 @@ impl Proxy {
     async fn forward(&self, request: Request<Incoming>, exchange: &mut Exchange) -> Result<Response<Content>, Failure> {
         let ((mut head, body), client) = (request.into_parts(), &*exchange.request.0);
         let (authority, host) = headers::host(&head)
-            .filter(|_| head.method != Method::CONNECT && path::is_acceptable(head.uri.path()))
+            .filter(|_| head.method != Method::CONNECT && path::resolve(&mut head.uri))
             .ok_or(Failure::InvalidTarget)?;
         let is_chunked = headers::is_chunked(&head.headers).ok_or(Failure::UnknownEncoding)?;
-        let target = self
-            .routes
-            .load()
-            .find(authority.host(), head.uri.path(), client.is_tls)?;
-        exchange.record.set_route(&target.metrics);
-        if target.refuses(client.is_tls) {
-            return Err(Failure::Refused);
-        }
+        let route = if let Some(entrance) = &client.entrance {
+            let ports = &self.routes.load().ports;
+            if ports.matches_forwarded_headers {
+                headers::set_forwarded(&mut head.headers, &client.address_header, client.is_tls, host.clone());
+            }
+            let selection = ports.select(entrance, authority.host(), &head)?;
+            exchange.record.set_route(&selection.action.metrics);
+            Route::Gateway(exchange.selection.insert(selection))
+        } else {
+            let target = self
+                .routes
+                .load()
+                .find(authority.host(), head.uri.path(), client.is_tls)?;
+            exchange.record.set_route(&target.metrics);
+            if target.refuses(client.is_tls) {
+                return Err(Failure::Refused);
+            }
+            Route::Ingress(target)
+        };
         let upgrade = headers::permitted_upgrade(&head);
         let is_upgrade = upgrade.is_some();
         if is_upgrade || client.activity.in_flight() > 1 {
@@ -116,36 +146,52 @@ impl Proxy {
         headers::strip_hop_by_hop(&mut head.headers);
         headers::set_forwarded(&mut head.headers, &client.address_header, client.is_tls, host);
         headers::join_cookies(&mut head.headers);
-        if let Some(filters) = &target.filters {
-            match Box::pin(admit(filters, &target, &mut head, &authority, client)).await {
-                Ok(admitted) => exchange.admitted = Some(admitted),
-                Err(response) => return Ok(own(*response)),
+        let (upstream, timeouts, options, time_limit) = match &route {
+            Route::Ingress(target) => {
+                for filters in target.host_filters.iter().chain(&target.filters) {
+                    match Box::pin(admit(filters, target, &mut head, &authority, client)).await {
+                        Ok(admitted) => exchange.admitted = Some(admitted),
+                        Err(response) => return Ok(own(*response)),
+                    }
+                }
+                rewrite(&mut head, target).ok_or(Failure::InvalidTarget)?;
+                (&target.backend, &target.options.timeouts, Some(&*target.options), None)
             }
-        }
+            Route::Gateway(selection) => {
+                if let Some(response) = selection.apply(&mut head, authority.host(), client.is_tls)? {
+                    return Ok(own(response));
+                }
+                let action = &selection.action;
+                (selection.backend()?, &action.timeouts, None, action.time_limit)
+            }
+        };
 
-        let options = &*target.options;
-        rewrite(&mut head, &target).ok_or(Failure::InvalidTarget)?;
         set_framing(&mut head, &body, is_chunked, upgrade);
-        let preferred = options
-            .affinity
-            .as_ref()
-            .and_then(|affinity| affinity.requested(&head.headers));
-        let request = Request::from_parts(head, Upload::new(body, options.body_bytes_max)?);
-        let (mut response, lease) = target.backend.send(request, &options.timeouts, preferred).await?;
+        let affinity = options.and_then(|options| options.affinity.as_ref());
+        let preferred = affinity.and_then(|affinity| affinity.requested(&head.headers));
+        let mut upload = Upload::new(body, options.and_then(|options| options.body_bytes_max))?;
+        if let Route::Gateway(selection) = &route {
+            selection.start_mirrors(&head, &mut upload);
+        }
+        let mut deadline = Deadline::after(time_limit);
+        let (mut response, lease) = tokio::select! {
+            biased;
+            sent = upstream.send(Request::from_parts(head, upload), timeouts, preferred) => sent?,
+            () = std::future::poll_fn(|context| deadline.poll(context)) => return Err(Failure::BackendTimeout),
+        };
 
         if let Some(address) = lease.endpoint.pod_address() {
             exchange.record.set_endpoint(address);
         }
         clean_response(&mut response, is_upgrade)?;
-        if let Some(affinity) = options
-            .affinity
-            .as_ref()
-            .filter(|_| preferred != Some(lease.endpoint.id))
+        if let Route::Ingress(target) = &route
+            && let Some(affinity) = affinity.filter(|_| preferred != Some(lease.endpoint.id))
             && let Some(cookie) = affinity.set_cookie(lease.endpoint.id, target.cookie_path(), client.is_tls)
         {
             response.headers_mut().append(SET_COOKIE, cookie);
         }
-        (exchange.lease, exchange.read_timeout) = (Some(lease), backend::duration(options.timeouts.read));
+        (exchange.lease, exchange.deadline) = (Some(lease), deadline);
+        exchange.read_timeout = options.and_then(|options| backend::duration(options.timeouts.read));
         Ok(response.map(Content::Left))
     }
 }

@@ -1,5 +1,7 @@
 //! Rewrites the headers of proxied requests and responses (`Spec:` RFC 9110, 7.6.1; RFC 9113, 8.2.3).
 
+use std::borrow::Cow;
+
 use http::header::{CONNECTION, CONTENT_LENGTH, COOKIE, HOST, TRANSFER_ENCODING, UPGRADE};
 use http::request::Parts;
 use http::uri::Authority;
@@ -29,6 +31,15 @@ pub(crate) fn host(head: &Parts) -> Option<(Authority, HeaderValue)> {
         ),
     };
     (values.next().is_none() && !authority.as_str().contains('@')).then_some((authority, value))
+}
+
+/// Returns a host name in the form in which tables list it.
+pub(crate) fn host_name(host: &str) -> Cow<'_, str> {
+    let mut name = Cow::Borrowed(host.trim_end_matches('.'));
+    if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+        name.to_mut().make_ascii_lowercase();
+    }
+    name
 }
 
 /// Returns the upgrade that a request asks for, unless its protocol carries further HTTP requests. Those would bypass
@@ -81,10 +92,12 @@ pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
+pub(crate) fn is_forwarding(name: &str) -> bool {
+    name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip" | "proxy")
+}
+
 /// Removes the headers with which a client could pose as a proxy.
 pub(crate) fn strip_forwarded(headers: &mut HeaderMap) {
-    let is_forwarding =
-        |name: &str| name.starts_with("x-forwarded-") || matches!(name, "forwarded" | "x-real-ip" | "proxy");
     // CGI maps the spellings with `-` and with `_` to the same variable.
     let is_spoofed = |name: &str| is_forwarding(name) || (name.contains('_') && is_forwarding(&name.replace('_', "-")));
     for name in Vec::from_iter(headers.keys().filter(|name| is_spoofed(name.as_str())).cloned()) {
@@ -96,6 +109,8 @@ pub(crate) fn strip_forwarded(headers: &mut HeaderMap) {
 pub(crate) fn set_forwarded(headers: &mut HeaderMap, address: &HeaderValue, is_tls: bool, host: HeaderValue) {
     strip_forwarded(headers);
     let scheme = HeaderValue::from_static(if is_tls { "https" } else { "http" });
+    // Grows the map in one step instead of up to two.
+    headers.reserve(4);
     headers.insert(HOST, host.clone());
     headers.insert(const { HeaderName::from_static("x-forwarded-for") }, address.clone());
     headers.insert(const { HeaderName::from_static("x-real-ip") }, address.clone());

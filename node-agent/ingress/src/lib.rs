@@ -1,10 +1,11 @@
-//! The reverse proxy that serves Ingresses. It runs as a separate process on each node while at least one Ingress
-//! exists.
+//! The reverse proxy that serves Ingresses and Gateways. It runs as a separate process on each node while at least one
+//! of them exists.
 //!
 //! The proxy handles HTTP and TLS and knows nothing about Kubernetes. The agent sends it a complete [`Table`] on each
 //! change. Connections survive both configuration changes and agent restarts.
 //!
-//! Start reading at `routes` (selects the backend), then `forward` (proxies the request), then `listen` and `control`.
+//! Start reading at `routes` and `gateway` (select the backend), then `forward` (proxies the request), then
+//! `listen` and `control`.
 
 mod backend;
 mod body;
@@ -15,6 +16,7 @@ mod control;
 mod failure;
 mod filters;
 mod forward;
+mod gateway;
 mod handover;
 mod headers;
 mod listen;
@@ -23,6 +25,7 @@ pub mod options;
 mod path;
 pub mod ports;
 mod refusal;
+mod repair;
 mod routes;
 mod sandbox;
 mod shares;
@@ -32,6 +35,7 @@ mod telemetry;
 mod tests;
 mod tunnel;
 
+pub use backend::{DEMAND_SOCKET, ServiceUse};
 pub use config::{Backend, Certificate, Config, Outcome, Route};
 pub use control::{program, program_of, run};
 pub use handover::{NEXT_SOCKET, SOCKET};

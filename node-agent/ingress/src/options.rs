@@ -128,6 +128,8 @@ pub struct BackendOptions {
     /// The host name and port to resolve, for a backend without endpoints.
     pub external: Option<(String, u16)>,
     pub tls: Option<BackendTls>,
+    /// The name and port of the Service, if its servers are started on demand. Requests then wait for an endpoint.
+    pub on_demand: Option<(String, u16)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

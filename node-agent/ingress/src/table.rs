@@ -19,10 +19,9 @@ use crate::refusal::Refusal;
 pub struct Table {
     /// The agent's [`crate::program`] id. The proxy exits if its own id differs.
     pub program: i64,
-    /// The listen addresses for HTTP and for HTTPS.
+    /// The listen addresses for HTTP and for HTTPS. Without them, the proxy closes both ports.
     pub addresses: Option<[SocketAddr; 2]>,
-    /// The hosts to serve, by name, by wildcard (`*.` and a name), or under the empty string for all other hosts. The
-    /// proxy exits if there are none.
+    /// The hosts to serve, by name, by wildcard (`*.` and a name), or under the empty string for all other hosts.
     pub hosts: BTreeMap<String, Host>,
     pub backends: Vec<Backend>,
     pub key_pairs: Vec<KeyPair>,
@@ -30,6 +29,9 @@ pub struct Table {
     pub bindings: Vec<Binding>,
     #[serde(default)]
     pub options: Vec<RouteOptions>,
+    /// For keys of [`Self::hosts`], the index of the options that check client certificates for the whole host.
+    #[serde(default)]
+    pub host_options: BTreeMap<String, usize>,
     /// The options of the backends that have any, by index.
     #[serde(default)]
     pub backend_options: BTreeMap<usize, BackendOptions>,
@@ -84,7 +86,7 @@ pub struct PathRoute {
 }
 
 /// A certificate chain with its private key.
-#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct KeyPair {
     pub chain_pem: String,
     pub key_pem: String,
@@ -137,6 +139,11 @@ impl From<Config> for Table {
 }
 
 impl Table {
+    /// Returns whether there is nothing to serve. The proxy exits on receiving such a table.
+    pub fn is_empty(&self) -> bool {
+        self.hosts.is_empty() && self.ports.is_empty()
+    }
+
     /// Parses a message from the agent, which is a table or a [`Config`].
     pub(crate) fn parse(line: &str) -> Option<Self> {
         let from_config = || serde_json::from_str::<Config>(line).ok().map(Self::from);

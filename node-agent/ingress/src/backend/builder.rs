@@ -3,30 +3,41 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
-use trierarch_tls::{AnyServer, Verifier};
 
 use super::Upstream;
 use super::connect::Address;
+use super::demand::{Demand, Gate};
 use super::endpoint::{Connectors, Endpoint};
+use super::trust::Trust;
 use crate::table::Table;
 
 /// An address, and for TLS the identity of the connectors and the server name. A connection that was verified in one
 /// way is never used for a backend that requires another.
 type Key = (Address, Option<(usize, ServerName<'static>)>);
 
+/// A Service with its port, and likewise the identity of its TLS settings.
+type GateKey = ((String, u16), Option<(usize, Option<String>)>);
+
 #[derive(Default)]
 pub(crate) struct Builder {
+    pub(crate) demand: Arc<Demand>,
+    gates: HashMap<GateKey, Arc<Gate>>,
     endpoints: HashMap<Key, Arc<Endpoint>>,
-    /// Keyed by the trusted CA certificates.
-    connectors: HashMap<Option<String>, Connectors>,
+    connectors: HashMap<Trust, Connectors>,
 }
 
 impl Builder {
     pub(crate) fn build(&mut self, table: &Table) -> Vec<Arc<Upstream>> {
         let mut previous = std::mem::take(self);
-        Vec::from_iter((0..table.backends.len()).map(|index| Arc::new(self.upstream(table, index, &mut previous))))
+        self.demand = Arc::clone(&previous.demand);
+        let upstreams =
+            Vec::from_iter((0..table.backends.len()).map(|index| Arc::new(self.upstream(table, index, &mut previous))));
+        for gate in previous.gates.into_values() {
+            gate.endpoints.send_modify(|(_, is_removed)| *is_removed = true);
+        }
+        self.demand.prune();
+        upstreams
     }
 
     fn upstream(&mut self, table: &Table, index: usize, previous: &mut Self) -> Upstream {
@@ -36,12 +47,11 @@ impl Builder {
             .filter(|_| backend.endpoints.is_empty());
         let is_external = external.is_some();
         let tls = options.and_then(|options| options.tls.as_ref()).map(|tls| {
-            let authorities = tls
-                .authorities
-                .map(|file| table.files.get(file).cloned().unwrap_or_default());
-            let connectors = self.connectors.entry(authorities).or_insert_with_key(|authorities| {
-                (previous.connectors.remove(authorities)).unwrap_or_else(|| connectors(authorities.as_deref()))
-            });
+            let reuse = |trust: &Trust| previous.connectors.remove(trust).unwrap_or_else(|| trust.connectors());
+            let connectors = self
+                .connectors
+                .entry(Trust::new(tls, &table.files))
+                .or_insert_with_key(reuse);
             (Arc::clone(connectors), tls.server_name.as_ref())
         });
         let endpoint = |address: Address| {
@@ -61,8 +71,23 @@ impl Builder {
         let external = external
             .map(|(name, port)| Address::External(name.trim_matches(['[', ']']).to_owned(), port, internal.collect()));
         let addresses = backend.endpoints.iter().copied().map(Address::Pod).chain(external);
+        let endpoints = Vec::from_iter(addresses.filter_map(endpoint));
+        let gate = options.and_then(|options| options.on_demand.as_ref()).map(|service| {
+            let identity = tls
+                .as_ref()
+                .map(|(connectors, name)| (Arc::as_ptr(connectors).addr(), name.cloned()));
+            let gate = self.gates.entry((service.clone(), identity)).or_insert_with_key(|key| {
+                previous
+                    .gates
+                    .remove(key)
+                    .unwrap_or_else(|| self.demand.gate(&service.0))
+            });
+            gate.endpoints.send_replace((endpoints.as_slice().into(), false));
+            Arc::clone(gate)
+        });
         Upstream {
-            endpoints: addresses.filter_map(endpoint).collect(),
+            endpoints,
+            gate,
             is_http2: backend.is_h2c,
             is_tls: tls.is_some(),
             is_external,
@@ -76,15 +101,4 @@ fn server_name(configured: Option<&String>, address: &Address) -> Option<ServerN
         (Some(name), _) | (None, Address::External(name, ..)) => name.trim_end_matches('.').to_owned().try_into().ok(),
         (None, Address::Pod(address)) => Some(address.ip().into()),
     }
-}
-
-fn connectors(authorities: Option<&str>) -> Connectors {
-    let verifier: Arc<dyn ServerCertVerifier> = match authorities {
-        Some(text) => Arc::new(Verifier::new(trierarch_tls::pem::certificates(text.as_bytes()))),
-        None => Arc::new(AnyServer),
-    };
-    let http1 = trierarch_tls::client_config(verifier);
-    let mut http2 = http1.clone();
-    http2.alpn_protocols = vec![b"h2".to_vec()];
-    Arc::new([http1, http2].map(|config| Arc::new(config).into()))
 }

@@ -10,6 +10,7 @@ use hyper::client::conn::{TrySendError, http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use parking_lot::Mutex;
 use rustls::pki_types::ServerName;
+use tokio::net::TcpStream;
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
@@ -62,6 +63,7 @@ pub(crate) struct Lease {
     pub(crate) endpoint: Arc<Endpoint>,
     pub(super) connection: Option<Connection>,
     pub(super) progress: Progress,
+    pub(super) _visit: Option<super::demand::Visit>,
 }
 
 impl Endpoint {
@@ -159,6 +161,17 @@ impl Endpoint {
         };
         let stream = connectors[usize::from(is_http2)].connect(name.clone(), tcp).await?;
         Ok(TokioIo::new(Either::Right(Box::new(stream))))
+    }
+
+    pub(super) async fn open_stream(
+        &self,
+        skips_tls: bool,
+    ) -> std::io::Result<Either<TcpStream, Box<TlsStream<TcpStream>>>> {
+        let tcp = self.address.connect(&self.resolved).await?;
+        Ok(match self.tls.as_ref().filter(|_| !skips_tls) {
+            Some((connectors, name)) => Either::Right(Box::new(connectors[0].connect(name.clone(), tcp).await?)),
+            None => Either::Left(tcp),
+        })
     }
 
     /// Keeps a connection from expiring while its server, which has already responded, still reads the request's body.

@@ -3,8 +3,13 @@
 mod affinity;
 mod builder;
 mod connect;
+mod demand;
 mod endpoint;
+mod mirror;
 mod socket;
+mod stream;
+mod tee;
+mod trust;
 mod upload;
 
 use std::sync::Arc;
@@ -17,8 +22,12 @@ use http::{HeaderName, HeaderValue, Request, Response, Uri, Version};
 use hyper::body::{Body as _, Incoming};
 
 pub(crate) use self::builder::Builder;
+pub(crate) use self::demand::Demand;
+pub use self::demand::{DEMAND_SOCKET, ServiceUse};
+use self::demand::{Gate, Visit};
 use self::endpoint::Endpoint;
 pub(crate) use self::endpoint::Lease;
+pub(crate) use self::tee::MirrorBudget;
 pub(crate) use self::upload::{Upload, duration};
 use crate::failure::Failure;
 use crate::options::Timeouts;
@@ -35,6 +44,8 @@ const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
 #[derive(Default)]
 pub(crate) struct Upstream {
     endpoints: Vec<Arc<Endpoint>>,
+    /// Takes the place of `endpoints` if the servers are started on demand.
+    gate: Option<Arc<Gate>>,
     next_endpoint: AtomicUsize,
     is_http2: bool,
     is_tls: bool,
@@ -51,7 +62,9 @@ impl Upstream {
         timeouts: &Timeouts,
         preferred: Option<u64>,
     ) -> Result<(Response<Incoming>, Lease), Failure> {
-        if self.endpoints.is_empty() {
+        let visit = self.visit().await?;
+        let endpoints = visit.as_ref().map_or(&*self.endpoints, |visit| &visit.endpoints);
+        if endpoints.is_empty() {
             return Err(Failure::NoEndpoint);
         }
         let may_use_http2 = !request.headers().contains_key(UPGRADE);
@@ -59,11 +72,11 @@ impl Upstream {
         let is_http2 = is_grpc || (may_use_http2 && self.is_http2);
         self.prepare(&mut request, is_http2)?;
         let first = preferred
-            .and_then(|id| self.endpoints.iter().position(|endpoint| endpoint.id == id))
-            .unwrap_or_else(|| self.next_endpoint.fetch_add(1, Ordering::Relaxed) % self.endpoints.len());
+            .and_then(|id| endpoints.iter().position(|endpoint| endpoint.id == id))
+            .unwrap_or_else(|| self.next_endpoint.fetch_add(1, Ordering::Relaxed) % endpoints.len());
         let progress = request.body().progress.clone();
         for attempt in 0..ATTEMPTS {
-            let endpoint = &self.endpoints[(first + attempt) % self.endpoints.len()];
+            let endpoint = &endpoints[(first + attempt) % endpoints.len()];
             // If one pooled connection was stale, the others probably are too.
             let mut connection = match (attempt == 0).then(|| endpoint.reuse(is_http2)).flatten() {
                 Some(connection) => connection,
@@ -90,6 +103,7 @@ impl Upstream {
                             endpoint,
                             connection,
                             progress,
+                            _visit: visit,
                         },
                     ));
                 }
@@ -104,6 +118,13 @@ impl Upstream {
             request = error.take_message().or(copy).ok_or(Failure::NoResponse)?;
         }
         Err(Failure::NoResponse)
+    }
+
+    async fn visit(&self) -> Result<Option<Visit>, Failure> {
+        match &self.gate {
+            Some(gate) => Box::pin(gate.enter()).await.map(Some),
+            None => Ok(None),
+        }
     }
 
     fn connect_timeout(&self, timeouts: &Timeouts) -> Duration {

@@ -6,10 +6,12 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http_body_util::Either;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use super::tee::{Copied, MirrorBudget, Tee};
 use crate::failure::{BoxError, Failure};
 use crate::options::Timeouts;
 
@@ -22,7 +24,8 @@ const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 /// The default is an empty body.
 #[derive(Default)]
 pub(crate) struct Upload {
-    body: Option<Incoming>,
+    body: Option<Either<Incoming, Copied>>,
+    tees: Vec<Tee>,
     bytes_allowed: u64,
     pub(super) progress: Progress,
 }
@@ -49,11 +52,26 @@ impl Upload {
         if body.size_hint().lower() > bytes_allowed {
             return Err(Failure::BodyTooLarge);
         }
-        Ok(Self {
+        Ok(Self::start(Either::Left(body), bytes_allowed))
+    }
+
+    fn start(body: Either<Incoming, Copied>, bytes_allowed: u64) -> Self {
+        Self {
             body: Some(body),
+            tees: Vec::new(),
             bytes_allowed,
             progress: Progress(Some(Arc::new(Mutex::new((Stage::WaitingForBackend, Instant::now()))))),
-        })
+        }
+    }
+
+    /// Returns a body that repeats the frames of this one as they are sent.
+    pub(super) fn copy(&mut self, budget: &MirrorBudget) -> Self {
+        if self.body.is_none() {
+            return Self::default();
+        }
+        let (tee, copied) = budget.tee();
+        self.tees.push(tee);
+        Self::start(Either::Right(copied), u64::MAX)
     }
 }
 
@@ -144,9 +162,15 @@ impl Body for Upload {
             },
         };
         this.progress.enter(stage);
+        if let Poll::Ready(Some(Ok(frame))) = &polled {
+            this.tees.retain(|tee| tee.send(frame).is_some());
+        }
+        if stage == Stage::Complete {
+            this.tees.drain(..).for_each(Tee::finish);
+        }
         match (stage, polled) {
             (Stage::Failed(failure), Poll::Ready(Some(Ok(_)))) => Poll::Ready(Some(Err(failure.describe().1.into()))),
-            (_, polled) => polled.map_err(Into::into),
+            (_, polled) => polled,
         }
     }
 

@@ -1,5 +1,6 @@
 //! Accepts connections, closes those that send no request, and drains them when the proxy stops.
 
+mod redirected;
 mod socket;
 mod tls;
 
@@ -17,12 +18,14 @@ use tokio_util::either::Either;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::redirected::Opened;
 use self::socket::Lent;
 pub(crate) use self::tls::Tls;
 use crate::client::{Activity, Client, InFlight};
 use crate::failure::BoxError;
 use crate::forward::Proxy;
 use crate::headers::{HEAD_BYTES_MAX, HEADERS_MAX};
+use crate::repair::Repaired;
 use crate::shares::{Share, Shares};
 
 /// The pause after `accept` has failed.
@@ -43,8 +46,15 @@ pub(crate) struct Limits {
     pub(crate) stop_grace: Duration,
 }
 
+/// The connections that a listening socket receives.
+pub(crate) enum Kind {
+    Http,
+    Https(Tls),
+    Redirected,
+}
+
 struct Port {
-    tls: Option<Tls>,
+    kind: Kind,
     proxy: Arc<Proxy>,
     stop: CancellationToken,
     limits: Limits,
@@ -63,14 +73,10 @@ impl Default for Limits {
 }
 
 /// Serves until `stop` is cancelled, and returns when the requests and tunnels have finished.
-pub(crate) async fn serve(listener: TcpListener, tls: Option<Tls>, proxy: Arc<Proxy>, stop: CancellationToken) {
-    serve_within(Limits::default(), listener, tls, proxy, stop).await;
-}
-
-pub(crate) async fn serve_within(
+pub(crate) async fn serve(
     limits: Limits,
     listener: TcpListener,
-    tls: Option<Tls>,
+    kind: Kind,
     proxy: Arc<Proxy>,
     stop: CancellationToken,
 ) {
@@ -84,7 +90,7 @@ pub(crate) async fn serve_within(
         .keep_alive_interval(PING_INTERVAL)
         .max_header_list_size(HEAD_BYTES_MAX);
     let port = Arc::new(Port {
-        tls,
+        kind,
         proxy,
         stop,
         limits,
@@ -109,7 +115,7 @@ pub(crate) async fn serve_within(
 impl Port {
     async fn run_connection(self: Arc<Self>, tcp: TcpStream, address: IpAddr, share: Share) -> Result<(), BoxError> {
         let (socket, mut returned) = socket::lend(tcp)?;
-        let _the_client_has_gone = Box::pin(self.serve_http(socket, address)).await;
+        let _the_client_has_gone = Box::pin(self.serve_client(socket, address)).await;
         if let Ok(tcp) = returned.try_recv() {
             socket::close(tcp).await;
         } else {
@@ -120,19 +126,25 @@ impl Port {
         Ok(())
     }
 
-    async fn serve_http(&self, socket: Lent, address: IpAddr) -> Result<(), BoxError> {
+    async fn serve_client(&self, socket: Lent, address: IpAddr) -> Result<(), BoxError> {
         let deadline = Instant::now() + self.limits.first_request;
-        let (stream, certificates) = match &self.tls {
-            Some(tls) => {
+        let (stream, certificates, entrance) = match &self.kind {
+            Kind::Https(tls) => {
                 let (stream, certificates) = timeout_at(deadline, Box::pin(tls.accept(socket, &self.proxy))).await??;
-                (Either::Right(stream), certificates)
+                (Either::Right(stream), certificates, None)
             }
-            None => (Either::Left(socket), None),
+            Kind::Http => (Either::Left(socket), None, None),
+            Kind::Redirected => match timeout_at(deadline, Box::pin(redirected::open(socket, &self.proxy))).await? {
+                Some(Opened::Http(stream, entrance)) => (stream, None, Some(entrance)),
+                Some(Opened::Relay(relay)) => return Box::pin(relay.run(&self.proxy, address)).await,
+                None => return Ok(()),
+            },
         };
         let client = Arc::new(Client {
             address,
             address_header: address.to_string().try_into()?,
-            is_tls: self.tls.is_some(),
+            is_tls: matches!(stream, Either::Right(_)),
+            entrance,
             certificates,
             activity: Activity::default(),
         });
@@ -142,7 +154,8 @@ impl Port {
             let (proxy, in_flight) = (Arc::clone(&self.proxy), InFlight::new(&client));
             async move { Ok::<_, Infallible>(proxy.handle(request, in_flight).await) }
         });
-        let mut connection = std::pin::pin!(self.http.serve_connection_with_upgrades(TokioIo::new(stream), service));
+        let stream = TokioIo::new(Repaired::new(stream));
+        let mut connection = std::pin::pin!(self.http.serve_connection_with_upgrades(stream, service));
         let unused = async {
             sleep_until(deadline).await;
             let had_request = client.activity.take();

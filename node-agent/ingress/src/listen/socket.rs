@@ -1,6 +1,7 @@
 //! A client's socket, which is lent to hyper and closed carefully when hyper or a tunnel has finished with it.
 
 use std::io::{self, IoSlice};
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -46,6 +47,14 @@ pub(super) async fn close(mut tcp: TcpStream) {
 }
 
 impl Lent {
+    /// Returns the address to which the client connected, before any redirect.
+    pub(super) fn original_destination(&mut self) -> io::Result<SocketAddr> {
+        let tcp = &*Pin::new(self).tcp();
+        let original = sockopt::ip_original_dst(tcp).map(SocketAddr::V4);
+        // A connection that the kernel does not track was not redirected.
+        original.or_else(|_| tcp.local_addr())
+    }
+
     fn tcp(self: Pin<&mut Self>) -> Pin<&mut TcpStream> {
         Pin::new(&mut self.get_mut().0.as_mut().expect("only drop takes the socket").0)
     }

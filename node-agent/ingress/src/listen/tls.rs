@@ -12,7 +12,7 @@ use tokio_rustls::server::TlsStream;
 use trierarch_tls::KeyPossession;
 
 use super::socket::Lent;
-use crate::certificates::Certificates;
+use crate::certificates::{Certificates, HTTP_PROTOCOLS};
 use crate::filters::PeerCertificates;
 use crate::forward::Proxy;
 
@@ -28,7 +28,7 @@ impl Tls {
                 .map_err(io::Error::other)?
                 .with_client_cert_verifier(verifier)
                 .with_cert_resolver(certificates.clone());
-            config.alpn_protocols = ["h2", "http/1.1", "http/1.0"].map(Vec::from).into();
+            config.alpn_protocols = HTTP_PROTOCOLS.map(Vec::from).into();
             io::Result::Ok(Arc::new(config))
         };
         // Each route verifies the chain against its own CAs.

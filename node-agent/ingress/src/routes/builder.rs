@@ -11,21 +11,27 @@ use super::target::Target;
 use crate::refusal::Refusal;
 use crate::table::{PathRoute, Table};
 use crate::telemetry::Telemetry;
-use crate::{backend, filters};
+use crate::{backend, filters, gateway};
 
 /// The limit for the regular expressions of one tenant. Its further routes are refused like invalid ones.
 const PATTERNS_PER_TENANT_MAX: usize = 1000;
 
 #[derive(Default)]
 pub(crate) struct Builder {
-    backends: backend::Builder,
+    pub(crate) backends: backend::Builder,
+    pub(super) ports: gateway::Builder,
     filters: filters::Builder,
     patterns: HashMap<String, Option<Arc<Regex>>>,
 }
 
 impl Builder {
-    pub(super) fn sites(&mut self, table: &Table, telemetry: &Telemetry) -> HashMap<String, Site> {
-        let (backends, filters) = (self.backends.build(table), self.filters.build(table));
+    pub(super) fn sites(
+        &mut self,
+        table: &Table,
+        backends: &[Arc<backend::Upstream>],
+        telemetry: &Telemetry,
+    ) -> HashMap<String, Site> {
+        let filters = self.filters.build(table);
         let all_options = Vec::from_iter(table.options.iter().cloned().map(Arc::new));
         let (mut previous, no_options) = (std::mem::take(&mut self.patterns), Arc::default());
         let mut by_tenant = HashMap::<usize, HashSet<String>>::new();
@@ -61,6 +67,7 @@ impl Builder {
                 backend: backend(route.backend).unwrap_or_default(),
                 auth_backend: options.external_auth.as_ref().and_then(|auth| backend(auth.backend)),
                 filters: route.options.and_then(|index| filters.get(index)?.clone()),
+                host_filters: Vec::new(),
                 pattern: pattern.flatten(),
                 metrics: telemetry.route(own_options.map(|options| &options.source), host, route.path.as_deref()),
                 options,
@@ -68,8 +75,15 @@ impl Builder {
             })
         };
         let sites = table.hosts.iter().map(|(name, host)| {
-            let targets = host.routes.iter().map(|route| target(name, route.clone()));
-            (name.clone(), Site::new(host, targets.collect()))
+            let check = table
+                .host_options
+                .get(name)
+                .and_then(|index| filters.get(*index)?.as_ref());
+            let targets = host
+                .routes
+                .iter()
+                .map(|route| target(name, route.clone()).behind(check));
+            (name.clone(), Site::new(host, check.cloned(), targets.collect()))
         });
         sites.collect()
     }

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use crate::refusal::MatchKind;
 
 #[derive(Default)]
-pub(super) struct Index {
+pub(crate) struct Index {
     positions: HashMap<Box<[u8]>, Vec<(usize, MatchKind)>>,
     /// The lengths of the keys, ascending.
     lengths: Vec<usize>,
@@ -13,7 +13,8 @@ pub(super) struct Index {
 }
 
 impl Index {
-    pub(super) fn insert(&mut self, key: &[u8], kind: MatchKind, position: usize) {
+    /// Positions must be inserted in ascending order.
+    pub(crate) fn insert(&mut self, key: &[u8], kind: MatchKind, position: usize) {
         if let Err(index) = self.lengths.binary_search(&key.len()) {
             self.lengths.insert(index, key.len());
         }
@@ -21,12 +22,12 @@ impl Index {
         self.positions.entry(key.into()).or_default().push((position, kind));
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.lengths.is_empty()
     }
 
     /// Returns the lowest of `best` and the matching positions that `accepts` allows.
-    pub(super) fn find(&self, path: &[u8], mut best: Option<usize>, accepts: impl Fn(usize) -> bool) -> Option<usize> {
+    pub(crate) fn find(&self, path: &[u8], mut best: Option<usize>, accepts: impl Fn(usize) -> bool) -> Option<usize> {
         for (key, rest) in self
             .lengths
             .iter()
@@ -37,7 +38,10 @@ impl Index {
                 continue;
             }
             for &(position, kind) in self.positions.get(key).into_iter().flatten() {
-                if best.is_none_or(|best| position < best) && kind.allows(rest) && accepts(position) {
+                if best.is_some_and(|best| best <= position) {
+                    break;
+                }
+                if kind.allows(rest) && accepts(position) {
                     best = Some(position);
                 }
             }

@@ -6,23 +6,24 @@
 
 mod builder;
 mod index;
-mod pattern;
+pub(crate) mod pattern;
 mod site;
 mod target;
 
-use std::borrow::Cow;
 use std::cell::Cell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
 pub(crate) use self::builder::Builder;
+pub(crate) use self::index::Index;
 pub use self::pattern::is_valid_path_pattern;
 use self::site::Site;
 pub(crate) use self::target::Target;
 use crate::failure::Failure;
+use crate::gateway::Ports;
 use crate::table::Table;
 use crate::telemetry::Telemetry;
-use crate::{path, refusal};
+use crate::{headers, path, refusal};
 
 /// How many bytes of path the patterns may scan for one request, in total.
 const PATTERN_BUDGET_BYTES: usize = 64 << 10;
@@ -33,6 +34,7 @@ pub(crate) struct Routes {
     /// Keyed by the name after `*.`.
     wildcards: HashMap<String, Site>,
     any_host: Option<Site>,
+    pub(crate) ports: Ports,
 }
 
 /// A site in which a request may find its route.
@@ -50,8 +52,12 @@ pub(crate) fn wildcard_of(host: &str) -> Option<String> {
 
 impl Routes {
     pub(crate) fn new(table: &Table, builder: &mut Builder, telemetry: &Telemetry) -> Self {
-        let mut routes = Self::default();
-        for (name, site) in builder.sites(table, telemetry) {
+        let backends = builder.backends.build(table);
+        let mut routes = Self {
+            ports: builder.ports.build(table, &backends, telemetry),
+            ..Self::default()
+        };
+        for (name, site) in builder.sites(table, &backends, telemetry) {
             match name.strip_prefix("*.") {
                 Some(parent) => routes.wildcards.insert(parent.to_owned(), site),
                 None if name.is_empty() => routes.any_host.replace(site),
@@ -76,17 +82,14 @@ impl Routes {
 
     pub(crate) fn count(&self) -> usize {
         let sites = self.named.values().chain(self.wildcards.values()).chain(&self.any_host);
-        sites.map(|site| site.targets.len()).sum()
+        sites.map(|site| site.targets.len()).sum::<usize>() + self.ports.rule_count
     }
 
     /// Returns whether a request for the host can reach a route that checks client certificates.
     pub(crate) fn wants_client_certificate(&self, host: &str) -> bool {
-        self.scopes(host).any(|scope| {
-            scope
-                .site
-                .tenants_with_client_certificates
-                .iter()
-                .any(|id| scope.admits(*id))
+        self.scopes(host).enumerate().any(|(level, scope)| {
+            let tenants = &scope.site.tenants_with_client_certificates;
+            (level == 0 && scope.site.filters.is_some()) || tenants.iter().any(|id| scope.admits(*id))
         })
     }
 
@@ -124,15 +127,14 @@ impl Routes {
                 }
             }
         }
-        chosen.cloned().ok_or(Failure::NoRoute)
+        // The host's check also covers the routes to which the host falls back.
+        let check = scopes.clone().next().and_then(|own| own.site.filters.as_ref());
+        Ok(chosen.cloned().ok_or(Failure::NoRoute)?.behind(check))
     }
 
     /// Returns the site of a host, followed by the sites to which it falls back.
     fn scopes(&self, host: &str) -> impl Iterator<Item = Scope<'_>> + Clone {
-        let mut name = Cow::Borrowed(host.trim_end_matches('.'));
-        if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
-            name.to_mut().make_ascii_lowercase();
-        }
+        let name = headers::host_name(host);
         let wildcard = name.split_once('.').and_then(|(_, parent)| self.wildcards.get(parent));
         let sites = [self.named.get(&*name), wildcard, self.any_host.as_ref()];
         let own = sites.into_iter().flatten().next();

@@ -10,12 +10,21 @@ const COMPILED_BYTES_MAX: usize = 64 << 10;
 
 /// Compiles a path so that it matches from the start and ignores case.
 pub(super) fn compile(path: &str) -> Option<Regex> {
-    if path.len() > SOURCE_BYTES_MAX {
+    build(path, "", true)
+}
+
+/// Compiles an expression so that it matches only a whole text.
+pub(crate) fn compile_whole(source: &str) -> Option<Regex> {
+    build(source, "$", false)
+}
+
+fn build(source: &str, end: &str, ignores_case: bool) -> Option<Regex> {
+    if source.len() > SOURCE_BYTES_MAX {
         return None;
     }
-    RegexBuilder::new(&format!("^(?:{path})"))
+    RegexBuilder::new(&format!("^(?:{source}){end}"))
         .unicode(false)
-        .case_insensitive(true)
+        .case_insensitive(ignores_case)
         .dot_matches_new_line(true)
         .size_limit(COMPILED_BYTES_MAX)
         .dfa_size_limit(COMPILED_BYTES_MAX)
@@ -30,6 +39,11 @@ pub fn is_valid_path_pattern(path: &str) -> bool {
 
 /// Returns a text in lower case with which every match begins.
 pub(super) fn required_prefix(path: &str) -> String {
+    literal_start(path).to_ascii_lowercase()
+}
+
+/// Returns a text with which every match begins, if case matters.
+pub(crate) fn literal_start(path: &str) -> &str {
     let literal = literal_prefix(path).unwrap_or(path);
-    literal.split('.').next().unwrap_or_default().to_ascii_lowercase()
+    literal.split('.').next().unwrap_or_default()
 }

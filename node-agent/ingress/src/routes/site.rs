@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::index::Index;
 use super::pattern;
 use super::target::Target;
+use crate::filters::Filters;
 use crate::path;
 use crate::refusal::{self, MatchKind};
 use crate::table::Host;
@@ -16,6 +17,8 @@ use crate::table::Host;
 pub(super) struct Site {
     /// The host without its routes.
     pub(super) host: Host,
+    /// The client certificate check for the whole host.
+    pub(super) filters: Option<Arc<Filters>>,
     /// The most specific is first. The indexes contain positions in this list.
     pub(super) targets: Vec<Arc<Target>>,
     pub(super) has_protected_routes: bool,
@@ -29,7 +32,7 @@ pub(super) struct Site {
 }
 
 impl Site {
-    pub(super) fn new(host: &Host, mut targets: Vec<Arc<Target>>) -> Self {
+    pub(super) fn new(host: &Host, filters: Option<Arc<Filters>>, mut targets: Vec<Arc<Target>>) -> Self {
         targets.sort_by_cached_key(|target| {
             let length = |text: &String| match target.pattern {
                 Some(_) => text.trim_end_matches('/').len(),
@@ -46,7 +49,12 @@ impl Site {
             tenants: host.tenants.clone(),
             ..*host
         };
-        Self { host, targets, ..site }
+        Self {
+            host,
+            filters,
+            targets,
+            ..site
+        }
     }
 
     fn insert(&mut self, position: usize, target: &Target) {
@@ -57,7 +65,7 @@ impl Site {
             (text.trim_end_matches('/'), MatchKind::SegmentPrefix)
         };
         self.has_protected_routes |= target.is_protected(false);
-        if target.options.client_certificate.is_some() {
+        if target.options.client_certificate.is_some() || !target.host_filters.is_empty() {
             self.tenants_with_client_certificates.insert(route.tenant);
         }
         if target.pattern.is_some() {

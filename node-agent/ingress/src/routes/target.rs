@@ -5,11 +5,12 @@ use std::sync::Arc;
 use regex::bytes::Regex;
 
 use crate::backend::Upstream;
-use crate::filters::Filters;
+use crate::filters::{ACME_CHALLENGES, Filters};
 use crate::options::RouteOptions;
 use crate::table::PathRoute;
 use crate::telemetry::RouteMetrics;
 
+#[derive(Clone)]
 pub(crate) struct Target {
     pub(super) route: PathRoute,
     /// Shared by all routes to the same backend.
@@ -18,11 +19,30 @@ pub(crate) struct Target {
     pub(crate) auth_backend: Option<Arc<Upstream>>,
     pub(crate) options: Arc<RouteOptions>,
     pub(crate) filters: Option<Arc<Filters>>,
+    /// The client certificate checks of the hosts through which a request reaches the route.
+    pub(crate) host_filters: Vec<Arc<Filters>>,
     pub(crate) pattern: Option<Arc<Regex>>,
     pub(crate) metrics: Arc<RouteMetrics>,
 }
 
 impl Target {
+    /// Adds a host's client certificate check, unless the route has its own or only serves ACME challenges.
+    pub(super) fn behind(mut self: Arc<Self>, host: Option<&Arc<Filters>>) -> Arc<Self> {
+        if let Some(host) = host
+            && self.options.client_certificate.is_none()
+            && !self.host_filters.iter().any(|added| Arc::ptr_eq(added, host))
+            && (self.pattern.is_some()
+                || !self
+                    .route
+                    .path
+                    .as_ref()
+                    .is_some_and(|path| path.starts_with(ACME_CHALLENGES)))
+        {
+            Arc::make_mut(&mut self).host_filters.push(Arc::clone(host));
+        }
+        self
+    }
+
     /// Returns whether the route refuses the requests of a connection.
     pub(crate) fn refuses(&self, is_tls: bool) -> bool {
         self.route
@@ -33,7 +53,10 @@ impl Target {
     /// Returns whether a client could gain something by reaching the route's pods through another route.
     pub(super) fn is_protected(&self, is_tls: bool) -> bool {
         let options = &self.options;
-        self.refuses(is_tls) || (!is_tls && options.redirects_to_https) || options.checks_clients()
+        self.refuses(is_tls)
+            || (!is_tls && options.redirects_to_https)
+            || options.checks_clients()
+            || !self.host_filters.is_empty()
     }
 
     /// Returns the path for cookies that apply to the whole route.

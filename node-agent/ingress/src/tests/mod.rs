@@ -2,6 +2,7 @@
 
 mod connections;
 mod nginx;
+mod ports;
 mod route_options;
 mod site;
 mod tls;
@@ -14,11 +15,12 @@ use http::{HeaderMap, Request, Response};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use super::*;
 use crate::control::Server;
+use crate::listen::Kind;
 
 /// Responds with the request's headers and streams its body back. After an upgrade, echoes every byte.
 async fn echo(mut request: Request<Incoming>) -> http::Result<Response<Incoming>> {
@@ -74,8 +76,13 @@ async fn start(is_tls: bool) -> (Server, Config, SocketAddr) {
     );
     server.apply(config.clone());
     tokio::spawn(listen::serve(
+        Default::default(),
         proxy_listener,
-        is_tls.then(|| server.tls.clone()),
+        if is_tls {
+            Kind::Https(server.tls.clone())
+        } else {
+            Kind::Http
+        },
         Arc::clone(&server.proxy),
         Default::default(),
     ));
@@ -83,7 +90,7 @@ async fn start(is_tls: bool) -> (Server, Config, SocketAddr) {
 }
 
 /// Sends `text` and reads the response up to `end`.
-async fn send_and_read(client: &mut TcpStream, text: &str, end: &str) -> String {
+async fn send_and_read(client: &mut (impl AsyncRead + AsyncWrite + Unpin), text: &str, end: &str) -> String {
     let mut received = String::new();
     client.write_all(text.as_bytes()).await.unwrap();
     while !received.ends_with(end) {

@@ -76,10 +76,11 @@ impl Site {
         table.options.push(options);
         server.apply(table.clone());
         let ((plain, http), (secure, https)) = (bind().await, bind().await);
-        let [serving_http, _] = [(plain, None), (secure, Some(server.tls.clone()))].map(|(listener, tls)| {
-            let proxy = Arc::clone(&server.proxy);
-            tokio::spawn(listen::serve_within(limits, listener, tls, proxy, stop.clone()))
-        });
+        let [serving_http, _] =
+            [(plain, Kind::Http), (secure, Kind::Https(server.tls.clone()))].map(|(listener, kind)| {
+                let proxy = Arc::clone(&server.proxy);
+                tokio::spawn(listen::serve(limits, listener, kind, proxy, stop.clone()))
+            });
         Self {
             http,
             https,

@@ -6,7 +6,7 @@ use super::site::{Site, echo_server, soon};
 use super::*;
 use crate::options::{BackendTls, ClientCertificate};
 
-fn self_signed(name: &str) -> KeyPair {
+pub(super) fn self_signed(name: &str) -> KeyPair {
     let generated = rcgen::generate_simple_self_signed([name.to_owned()]).unwrap();
     KeyPair {
         chain_pem: generated.cert.pem(),
@@ -14,7 +14,7 @@ fn self_signed(name: &str) -> KeyPair {
     }
 }
 
-fn load(pair: &KeyPair) -> CertifiedKey {
+pub(super) fn load(pair: &KeyPair) -> CertifiedKey {
     trierarch_tls::certified_key(pair.chain_pem.as_bytes(), pair.key_pem.as_bytes()).unwrap()
 }
 
@@ -93,6 +93,33 @@ async fn a_client_certificate_is_requested_only_for_its_host_and_cannot_be_avoid
         ("open.test", "x.a.test", Some(load(&trusted)), Some(421)),
     ] {
         assert_eq!(status(&site, server_name, host, identity).await, expected);
+    }
+}
+
+#[tokio::test]
+async fn the_check_of_a_host_covers_its_routes_and_fallbacks_except_for_acme() {
+    let (mut site, trusted) = (Site::new(Default::default()).await, self_signed("trusted"));
+    install(&mut site, "", self_signed("a.test"));
+    site.change(|table| {
+        table.files.push(trusted.chain_pem.clone());
+        table.options.push(Default::default());
+        table.options[1].client_certificate = Some(ClientCertificate::default());
+        let mut host = table.hosts[""].clone();
+        table.hosts.insert("*.b.test".to_owned(), host.clone());
+        host.routes[0].path = Some("/.well-known/acme-challenge/a".to_owned());
+        table.hosts.insert("a.test".to_owned(), host.clone());
+        table.hosts.insert("named.b.test".to_owned(), host);
+        table.host_options = ["a.test", "*.b.test"].map(|host| (host.to_owned(), 1)).into();
+    });
+    for host in ["a.test", "any.b.test", "named.b.test"] {
+        assert_eq!(status(&site, host, host, Some(load(&trusted))).await, Some(200));
+        assert_eq!(status(&site, host, host, None).await, Some(400));
+        assert_eq!(status(&site, "open.test", host, None).await, Some(421));
+    }
+    assert_eq!(status(&site, "open.test", "open.test", None).await, Some(200));
+    for (rest, expected) in [("a", 200), ("b", 403), ("a/../../..", 403), ("a/..%2f..%2f..", 400)] {
+        let request = format!("GET /.well-known/acme-challenge/{rest}");
+        assert_eq!(site.status(&request, "\r\n").await, expected, "{rest}");
     }
 }
 
