@@ -1,5 +1,5 @@
-//! Cross-origin resource sharing for rules (`Spec:` Gateway API, `HTTPCORSFilter`). Unlike an Ingress's annotations, the
-//! filter answers every preflight, replaces the backend's policy, and combines wildcards with credentials.
+//! Cross-origin resource sharing for rules (`Spec:` Gateway API, `HTTPCORSFilter`). Unlike an Ingress's annotations,
+//! the filter answers every preflight, replaces the backend's policy, and combines wildcards with credentials.
 
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, header};

@@ -1,5 +1,5 @@
-//! The compiled form of [`crate::ports`]: selects the listener and the rule for a redirected connection and its requests
-//! (`Spec:` Gateway API, `Listener.hostname`).
+//! The compiled form of [`crate::ports`]: selects the listener and the rule for a redirected connection and its
+//! requests (`Spec:` Gateway API, `Listener.hostname`).
 
 mod action;
 mod builder;
