@@ -101,17 +101,39 @@ impl Table {
             }
             Port::Named(protocol, set) => format!("ip daddr . {} dport @{set} accept", protocol.name()),
         };
-        let (address, ports) = (
-            direction.map_and_peer_expr().1,
-            self.add_chain(ports.iter().map(port).collect()),
-        );
         let proxy = ingress_peer::ADDRESS.to_string();
         let has_proxy = |set| self.sets.get(set).is_some_and(|members| members.contains(&proxy));
         let selects_proxy = peers
             .iter()
             .any(|peer| matches!(peer, Peer::Pods(set) if has_proxy(set)));
+        let gateway_rule = (direction == Direction::Egress).then(|| self.gateway_rule(peers, ports, selects_proxy));
+        let ports = self.add_chain(ports.iter().map(port).collect());
         let proxy_rule = (direction == Direction::Ingress && selects_proxy)
             .then(|| format!("ip dscp {} jump {ports}", ingress_peer::DSCP));
+        let rules = self.peer_rules(direction.map_and_peer_expr().1, peers, &ports);
+        self.add_chain(gateway_rule.into_iter().chain(rules).chain(proxy_rule).collect())
+    }
+
+    /// Returns the egress rule for connections to Gateways. They are all redirected to one port of the node, so they are
+    /// judged by their original destination. Otherwise a policy that allows the node would allow every Gateway.
+    fn gateway_rule(&mut self, peers: &[Peer], ports: &[Port], selects_proxy: bool) -> String {
+        let port = |port: &Port| match port {
+            Port::Any => Some("accept".to_owned()),
+            Port::Range(Protocol::Tcp, first, last) => Some(format!(
+                "meta l4proto tcp ct original proto-dst >= {first} ct original proto-dst <= {last} accept"
+            )),
+            Port::Range(..) | Port::Named(..) => None,
+        };
+        let ports = self.add_chain(ports.iter().filter_map(port).collect());
+        let blocks = peers.iter().filter(|peer| !matches!(peer, Peer::Pods(_))).cloned();
+        let peers = Vec::from_iter(blocks.chain(selects_proxy.then_some(Peer::Any)));
+        let rules = self.peer_rules("ct original ip daddr", &peers, &ports);
+        let (port, chain) = (ingress_peer::GATEWAY_PORT, self.add_chain(rules));
+        format!("tcp dport {port} ct status dnat fib daddr type local goto {chain}")
+    }
+
+    /// Returns rules that jump to the chain `ports` if the expression `address` is that of a peer.
+    fn peer_rules(&mut self, address: &str, peers: &[Peer], ports: &str) -> Vec<String> {
         let peer = |peer: &Peer| match peer {
             Peer::Any => format!("jump {ports}"),
             Peer::Pods(set) => format!("{address} @{set} jump {ports}"),
@@ -123,8 +145,7 @@ impl Table {
                 format!("{address} {} jump {}", block.masked(), self.add_chain(rules.collect()))
             }
         };
-        let rules = peers.iter().map(peer).chain(proxy_rule).collect();
-        self.add_chain(rules)
+        peers.iter().map(peer).collect()
     }
 
     /// Adds an nftables chain that accepts what any of the `allowed` chains accepts, and returns the chain's name.

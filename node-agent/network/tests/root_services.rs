@@ -8,8 +8,9 @@ use std::io::Write;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use trierarch_network::ingress_peer::{self, GATEWAY_PORT};
 use trierarch_network::{
-    Endpoint, Protocol, Service, ServiceKey, ServicePort, ServiceRules, ServiceSnapshot, TrafficPolicy,
+    Cidr, Endpoint, Protocol, Service, ServiceKey, ServicePort, ServiceRules, ServiceSnapshot, TrafficPolicy, policy,
 };
 use world::{Node, OUTSIDE, World, ask_udp, read_line, rules_config, tally};
 
@@ -322,4 +323,38 @@ fn connections_outlive_the_agent_and_a_lost_table() {
             .replaced
     );
     assert_eq!(a.tcp(VIRTUAL, 80), format!("b {a_ip}"));
+}
+
+#[test]
+fn the_proxy_sees_the_clients_of_a_gateway_and_egress_policies_see_their_destination() {
+    let world = World::new();
+    let (node, (pod, pod_ip)) = (&world.one, world.one.pod("a"));
+    node.space.serve("proxy", GATEWAY_PORT);
+    apply(
+        node,
+        service(Protocol::Tcp, vec![Endpoint::ready(node.ip, GATEWAY_PORT).here()]),
+    );
+    assert_eq!(world.outside.tcp(node.ip, 30080), format!("proxy {OUTSIDE}"));
+    assert_eq!(node.space.tcp(node.ip, 30080), format!("proxy {}", node.ip));
+    for (allowed, ports, passes) in [
+        (VIRTUAL, (1, 300), true),
+        (ingress_peer::ADDRESS, (80, 80), true),
+        (VIRTUAL, (81, 1000), false),
+        (node.ip, (1, 1000), false),
+    ] {
+        let mut table = policy::Table::default();
+        let peer = match allowed {
+            ingress_peer::ADDRESS => table.pods("proxy", &|| vec![allowed]),
+            _ => policy::Peer::Block(Cidr::host(allowed), Vec::new()),
+        };
+        let ports = [policy::Port::Range(Protocol::Tcp, ports.0, ports.1)];
+        let chain = table.allow(policy::Direction::Egress, &[peer], &ports);
+        table.isolate(policy::Direction::Egress, pod_ip, &[chain].into());
+        node.space.run(|| table.load(None)).unwrap();
+        assert_eq!(
+            pod.tcp(VIRTUAL, 80) == format!("proxy {pod_ip}"),
+            passes,
+            "{allowed} {ports:?}"
+        );
+    }
 }

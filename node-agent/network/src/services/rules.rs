@@ -9,6 +9,7 @@ use std::net::Ipv4Addr;
 use super::nft::ServiceRulesConfig;
 use super::snapshot::{Endpoint, Protocol, Service, ServiceKey, ServicePort, ServiceSnapshot, TrafficPolicy};
 use crate::Cidr;
+use crate::ingress_peer::GATEWAY_PORT;
 
 /// The destination address, protocol and port of a Service.
 pub type Target = (Ipv4Addr, Protocol, u16);
@@ -238,6 +239,10 @@ impl PortRules<'_> {
     /// Adds a chain with `leading_rules`, followed by load balancing over the backends.
     fn add_chain(&self, set: &mut RuleSet, chain: &str, leading_rules: Vec<Rule>, backends: &[Backend]) {
         let mut rules = leading_rules;
+        // The replies of the node's own proxy pass through the node anyway, so it can see the client's address.
+        if matches!(backends, [(ip, GATEWAY_PORT)] if self.node.node_ips.contains(ip)) {
+            rules.retain(|rule| !matches!(rule, Rule::Masquerade | Rule::MasqueradeUnlessFrom(_)));
+        }
         match self.service.affinity_seconds {
             _ if backends.is_empty() => rules.push(Rule::Drop),
             None => rules.push(Rule::Spread(self.port.protocol, backends.to_vec())),
