@@ -1,9 +1,12 @@
-//! Passes Services, Ingresses and NetworkPolicies to the node's rules, DNS server and proxy.
+//! Passes Services, Ingresses, Gateways and NetworkPolicies to the node's rules, DNS server and proxy.
 
 mod exposure;
+pub(crate) mod floating;
+mod gateway;
 mod health;
 pub(crate) mod ingress;
 pub(crate) mod policy;
 mod routing;
+pub(crate) mod scale_to_zero;
 pub(crate) mod service_rules;
 pub mod services;

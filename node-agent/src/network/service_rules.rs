@@ -6,7 +6,8 @@ use tokio::sync::watch;
 use trierarch_network::{DnsConfig, DnsServer, ServiceRules, ServiceRulesConfig, ServiceSnapshot};
 
 use crate::context::NodeContext;
-use crate::network::{exposure, health, ingress, routing, services};
+use crate::network::scale_to_zero::{Marked, ScaleToZero};
+use crate::network::{exposure, floating, gateway, health, ingress, routing, services};
 
 /// Keeps the Service rules, DNS records and Ingress routes in sync with Services and their endpoints. Publishes the
 /// applied EndpointSlice revision to `applied_revision` whenever a terminating pod may be waiting for it.
@@ -26,6 +27,7 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
     };
     let mut dns = None;
     let mut ingresses = ingress::IngressSync::new(Arc::clone(&context));
+    let mut scale_to_zero = ScaleToZero::start(Arc::clone(&context));
     let rules = ServiceRules::new(ServiceRulesConfig {
         node_ips: vec![config.node_ip],
         cluster_cidr: config.cluster_cidr,
@@ -40,7 +42,7 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
         slice_changes.mark_unchanged();
         let version = slices.version();
         let (all_services, all_slices, zone) = (context.services.objects(), slices.objects(), zone_of(&context));
-        let snapshot = Arc::new(services::snapshot(&all_services, &all_slices, &config.node_name));
+        let mut snapshot = Arc::new(services::snapshot(&all_services, &all_slices, &config.node_name));
         dns_sender.send_if_modified(|old| {
             let changed = **old != *snapshot;
             if changed {
@@ -53,7 +55,11 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
             zone: zone.as_deref(),
         };
         let mut rule_snapshot = routing::for_rules(&snapshot, &all_services, &all_slices, location);
+        let frontends = gateway::redirect_to_proxy(&mut rule_snapshot, &all_services, config.node_ip);
         let checks = health::service_checks(&all_services, &rule_snapshot);
+        floating::route_ingresses(&mut rule_snapshot, config.node_ip);
+        let marked = Marked::read(&all_slices, config.node_ip);
+        let owners = floating::owners(&all_services, &rule_snapshot, |key| marked.contains(key));
         // A reflector has to copy its cache if it changes while these are held.
         drop((all_services, all_slices));
         let has_external_ips = exposure::has_external_ips(&rule_snapshot);
@@ -66,16 +72,22 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
                 nodes,
                 networks,
                 health_ports,
+                floating: owners.keys().copied().collect(),
             };
             exposure::restrict_external_ips(Arc::make_mut(&mut rule_snapshot), &cluster);
         }
-        let (applied, ()) = tokio::join!(rules.apply(&rule_snapshot), ingresses.apply(&snapshot));
+        scale_to_zero.prepare(marked, &mut snapshot, &mut rule_snapshot).await;
+        let (applied, is_proxy_current) =
+            tokio::join!(rules.apply(&rule_snapshot), ingresses.apply(&snapshot, &frontends));
+        floating::rules_updated(&context, applied.is_ok().then_some(owners));
         if let Err(error) = &applied {
             tracing::warn!(%error, "Could not apply the Service rules");
             health_checks.failed();
         } else {
             health_checks.applied(checks);
-            if applied_revision.borrow().is_none() || services::has_terminating_endpoints(&slices.objects()) {
+            scale_to_zero.applied();
+            let is_awaited = is_proxy_current && services::has_terminating_endpoints(&slices.objects());
+            if applied_revision.borrow().is_none() || is_awaited {
                 applied_revision.send_if_modified(|published| published.replace(version) != Some(version));
             }
         }
@@ -99,6 +111,7 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
             changed = slice_changes.changed() => if changed.is_err() { return },
             changed = nodes_changed => if changed.is_err() { return },
             () = ingresses.changed() => {}
+            () = scale_to_zero.changed() => {}
             // Retry after a failure.
             () = tokio::time::sleep(std::time::Duration::from_secs(1)), if failed => {}
         }

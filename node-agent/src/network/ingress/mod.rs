@@ -1,40 +1,37 @@
-//! Starts the node's [proxy](trierarch_ingress) when there is an Ingress to serve, and keeps its configuration up to
-//! date.
+//! Starts the node's [proxy](trierarch_ingress) when there is an Ingress or a Gateway to serve, and keeps its
+//! configuration up to date.
 
 mod live_objects;
 mod process;
 mod rules;
-mod secrets;
+pub(super) mod secrets;
+mod warnings;
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use futures::future::OptionFuture;
+use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::UnixStream;
 use tokio::sync::watch;
-use trierarch_api::ingress::{Assignment, SecretFile};
-use trierarch_api::json::{at, has, str_field};
+use trierarch_api::ingress::Assignment;
+use trierarch_api::json::{at, has};
 use trierarch_client::Reflector;
 use trierarch_ingress::{Outcome, Table};
 use trierarch_network::ServiceSnapshot;
 
 pub(crate) use self::live_objects::live_objects;
 use self::secrets::Secrets;
+use self::warnings::Warnings;
+use super::gateway::{Frontends, Loaded, Resolver};
 use crate::changes;
 use crate::context::NodeContext;
 
 /// The longest time for which a hanging proxy can delay updates of the Service rules.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_DELAY: Duration = Duration::from_secs(2);
-/// The maximum number of problems that the node reports for one Ingress.
-const WARNINGS_MAX: usize = 8;
-/// The proxy has fewer privileges than the agent, so its messages are cut before they are copied for each Ingress.
-const PROBLEM_CHARS_MAX: usize = 512;
-/// Limits the time for which checking regular expressions can delay updates of the Service rules.
-const PATTERNS_CHECKED_MAX: usize = 500;
 
 pub(crate) struct IngressSync {
     context: Arc<NodeContext>,
@@ -42,14 +39,13 @@ pub(crate) struct IngressSync {
     /// The namespaces, for the hosts that are assigned to them. They are watched only while an Ingress exists.
     namespaces: Option<Reflector<Value>>,
     secrets: Secrets,
-    /// Whether each regular expression in use is valid, so that it is compiled only once.
-    patterns: BTreeMap<String, bool>,
+    /// Runs only while a Gateway has a Service.
+    gateways: Option<Resolver>,
     changes: Vec<watch::Receiver<u64>>,
     connection: Option<BufReader<UnixStream>>,
     /// The configuration that was last sent to the proxy, and its outcome.
     last_sent: Option<(Table, Outcome)>,
-    /// The warnings that have been reported, as pairs of Ingress uid and message.
-    warned: BTreeSet<(String, String)>,
+    warnings: Warnings,
 }
 
 impl IngressSync {
@@ -63,11 +59,11 @@ impl IngressSync {
             ingresses,
             namespaces: None,
             secrets: Secrets::default(),
-            patterns: BTreeMap::new(),
+            gateways: None,
             changes: Vec::new(),
             connection: None,
             last_sent: None,
-            warned: BTreeSet::new(),
+            warnings: Warnings::default(),
         }
     }
 
@@ -79,107 +75,105 @@ impl IngressSync {
             .is_some_and(|(_, outcome)| outcome.closed.is_some());
         tokio::select! {
             () = changes::any(&mut self.changes) => {}
+            Some(Ok(())) = OptionFuture::from(self.gateways.as_mut().map(|gateways| gateways.loaded.changed())) => {}
             () = tokio::time::sleep(RETRY_DELAY), if has_failed => {}
             // The proxy never sends unprompted, so a readable socket means that it has exited.
-            Some(_) = futures::future::OptionFuture::from(self.connection.as_mut().map(BufReader::fill_buf)) => (self.connection, self.last_sent) = (None, None),
+            Some(_) = OptionFuture::from(self.connection.as_mut().map(BufReader::fill_buf)) => (self.connection, self.last_sent) = (None, None),
         }
     }
 
-    /// Updates the proxy's configuration. Returns once new requests go only to the endpoints in `services`.
-    pub(crate) async fn apply(&mut self, services: &ServiceSnapshot) {
+    /// Updates the proxy's configuration, and returns true once new requests go only to the endpoints in `services`.
+    /// Returns false if the proxy keeps its configuration because objects have not been listed yet.
+    pub(super) async fn apply(&mut self, services: &ServiceSnapshot, frontends: &Frontends) -> bool {
         self.changes = vec![self.ingresses.changes()];
         let (is_listed, objects) = (*self.changes[0].borrow() > 0, self.ingresses.objects());
-        let mut served_ingresses: Vec<&Value> = objects
-            .values()
-            .map(|ingress| &**ingress)
-            .filter(|ingress| has(ingress, "spec"))
-            .collect();
-        served_ingresses.sort_by_key(|ingress| at(ingress, "/metadata/creationTimestamp"));
-        let Some(assignments) = self.assignments(!served_ingresses.is_empty()) else {
-            return;
+        let mut ingresses = Vec::from_iter(objects.values().map(Arc::as_ref).filter(|one| has(one, "spec")));
+        ingresses.sort_by_key(|ingress| at(ingress, "/metadata/creationTimestamp"));
+        let gateways = self.gateways(!frontends.is_empty()).await;
+        let (Some(assignments), Some(gateways)) = (self.assignments(!ingresses.is_empty()), gateways) else {
+            return false;
         };
         let context = Arc::clone(&self.context);
-        let service_objects = context.services.objects();
-        let compiled = rules::compile(&rules::Inputs {
-            ingresses: &served_ingresses,
+        let inputs = rules::Inputs {
+            ingresses: &ingresses,
             assignments: &assignments,
+            gateways: &gateways.plan,
             snapshot: services,
-            services: &service_objects,
+            services: &context.services.objects(),
             cluster_domain: &context.config.cluster_domain,
-        });
-        let file_secrets = compiled.files.iter().map(|(namespace, file)| (*namespace, file.name));
-        let wanted = file_secrets.chain(compiled.secrets.iter().copied()).collect();
-        let secret_changes = self.secrets.watch(context.client(), wanted);
-        let is_complete = secret_changes.iter().all(|changes| *changes.borrow() > 0);
-        self.changes.extend(secret_changes);
+        };
+        let mut compiled = rules::compile(&inputs);
+        let has_secrets = self.load_secrets(&mut compiled);
         // A proxy that has outlived an earlier agent keeps its configuration until this agent has loaded all Ingresses
         // and Secrets.
-        if !is_listed || (!is_complete && self.last_sent.is_none()) {
-            return;
+        if !is_listed || (!has_secrets && self.last_sent.is_none()) {
+            return false;
         }
-        let config = Table {
-            program: trierarch_ingress::program(),
-            addresses: Some(trierarch_api::ingress::PORTS.map(|port| (Ipv4Addr::UNSPECIFIED, port).into())),
-            internal_networks: vec![
-                self.context.config.cluster_cidr.to_string(),
-                self.context.config.service_cidr.to_string(),
-            ],
-            key_pairs: compiled
-                .secrets
-                .iter()
-                .map(|(namespace, name)| self.secrets.key_pair(namespace, name))
-                .collect(),
-            files: compiled
-                .files
-                .iter()
-                .map(|(namespace, file)| self.secrets.read(namespace, *file))
-                .collect(),
-            has_access_log: self.context.config.has_ingress_access_log,
-            ..compiled.table
-        };
-        let outcome = match self.last_sent.take() {
-            Some((told, outcome)) if told == config && outcome.closed.is_none() => outcome,
-            _ => match tokio::time::timeout(RESPONSE_TIMEOUT, self.send_config(&config))
-                .await
-                .unwrap_or_else(|elapsed| Err(elapsed.into()))
-            {
-                Ok(outcome) => outcome,
-                Err(error) => Outcome {
-                    closed: Some(format!("the proxy does not respond: {error}")),
-                    ..Outcome::default()
-                },
-            },
-        };
-        let proxy_warnings = served_ingresses.iter().filter_map(|ingress| {
-            Some((
-                *ingress,
-                format!(
-                    "node {}: {:.PROBLEM_CHARS_MAX$}",
-                    context.config.node_name,
-                    outcome.closed.as_ref()?
-                ),
-            ))
-        });
-        let secret_warnings = outcome
-            .problems
-            .iter()
-            .filter(|_| is_complete)
-            .filter_map(|(index, why)| {
-                let (_, name) = compiled.secrets.get(config.bindings.get(*index)?.key_pair)?;
-                Some((
-                    *compiled.binding_sources.get(*index)?,
-                    format!("Secret {}: {why:.PROBLEM_CHARS_MAX$}", json!(name)),
-                ))
-            });
-        let file_warnings = compiled
-            .file_uses
-            .iter()
-            .filter(|(_, index)| is_complete && config.files[*index].is_empty())
-            .map(|(ingress, index)| (*ingress, missing_file(compiled.files[*index].1)));
-        let warnings = proxy_warnings.chain(secret_warnings).chain(file_warnings);
-        let pattern_warnings = self.invalid_patterns(&compiled.patterns);
-        self.warn(warnings.chain(compiled.problems).chain(pattern_warnings).collect());
-        self.last_sent = Some((config, outcome));
+        gateways.add_to(&mut compiled.table, &compiled.gateway_backends, frontends);
+        self.add_node_settings(&mut compiled.table);
+        let outcome = self.send_if_changed(&compiled.table).await;
+        let mut problems = warnings::of_proxy(&inputs, &compiled.table, &outcome, &context.config.node_name);
+        if has_secrets {
+            problems.extend(warnings::of_secrets(&compiled, &outcome));
+        }
+        problems.extend(compiled.problems);
+        problems.extend(self.warnings.invalid_patterns(&compiled.patterns));
+        self.warnings.warn(&context, problems);
+        self.last_sent = Some((compiled.table, outcome));
+        true
+    }
+
+    /// Returns the Gateways to serve, or `None` while they are not listed and an earlier agent's proxy may have them.
+    async fn gateways(&mut self, is_needed: bool) -> Option<Arc<Loaded>> {
+        if !is_needed {
+            self.gateways = None;
+            return Some(Arc::default());
+        }
+        let start = || Resolver::start(self.context.client(), self.context.services.clone());
+        let resolver = self.gateways.get_or_insert_with(start);
+        let loaded = resolver.loaded.borrow_and_update().clone();
+        let must_wait = loaded.is_none() && self.last_sent.is_none() && self.is_proxy_running().await;
+        (!must_wait).then(|| loaded.unwrap_or_default())
+    }
+
+    /// Watches the Secrets of the Ingresses and copies them to the table. Returns whether all have been listed.
+    fn load_secrets(&mut self, compiled: &mut rules::Compiled<'_>) -> bool {
+        let file_secrets = compiled.files.iter().map(|(namespace, file)| (*namespace, file.name));
+        let wanted = file_secrets.chain(compiled.secrets.iter().copied()).collect();
+        let changes = self.secrets.watch(self.context.client(), wanted);
+        let is_complete = changes.iter().all(|changes| *changes.borrow() > 0);
+        self.changes.extend(changes);
+        compiled.table.key_pairs = (compiled.secrets.iter())
+            .map(|(namespace, name)| self.secrets.key_pair(namespace, name))
+            .collect();
+        compiled.table.files = (compiled.files.iter())
+            .map(|(namespace, file)| self.secrets.read(namespace, *file))
+            .collect();
+        is_complete
+    }
+
+    fn add_node_settings(&self, table: &mut Table) {
+        let config = &self.context.config;
+        let addresses = trierarch_api::ingress::PORTS.map(|port| (Ipv4Addr::UNSPECIFIED, port).into());
+        table.program = trierarch_ingress::program();
+        table.addresses = (!table.hosts.is_empty()).then_some(addresses);
+        table.internal_networks = vec![config.cluster_cidr.to_string(), config.service_cidr.to_string()];
+        table.has_access_log = config.has_ingress_access_log;
+    }
+
+    async fn send_if_changed(&mut self, table: &Table) -> Outcome {
+        if let Some((sent, outcome)) = self.last_sent.take()
+            && sent == *table
+            && outcome.closed.is_none()
+        {
+            return outcome;
+        }
+        let response = tokio::time::timeout(RESPONSE_TIMEOUT, self.send_config(table)).await;
+        let response = response.unwrap_or_else(|elapsed| Err(elapsed.into()));
+        response.unwrap_or_else(|error| Outcome {
+            closed: Some(format!("the proxy does not respond: {error}")),
+            ..Outcome::default()
+        })
     }
 
     /// Returns the hosts that are assigned to namespaces, or `None` until the initial list has arrived.
@@ -200,55 +194,5 @@ impl IngressSync {
                 .map(|namespace| Assignment::read(namespace))
                 .collect()
         })
-    }
-
-    /// Returns a warning for each regular expression that the proxy rejects.
-    fn invalid_patterns<'a>(&mut self, patterns: &[(&'a Value, &str)]) -> Vec<(&'a Value, String)> {
-        let (before, mut warnings) = (std::mem::take(&mut self.patterns), Vec::new());
-        for &(ingress, path) in patterns.iter().take(PATTERNS_CHECKED_MAX) {
-            let check = || {
-                before
-                    .get(path)
-                    .copied()
-                    .unwrap_or_else(|| trierarch_ingress::is_valid_path_pattern(path))
-            };
-            if !*self.patterns.entry(path.to_owned()).or_insert_with(check) {
-                warnings.push((
-                    ingress,
-                    format!("path {path:.200} is not a supported regular expression, so it gets status 403"),
-                ));
-            }
-        }
-        warnings
-    }
-
-    /// Records a warning event for each new problem.
-    fn warn(&mut self, problems: Vec<(&Value, String)>) {
-        let (before, mut counts) = (std::mem::take(&mut self.warned), BTreeMap::<&str, usize>::new());
-        for (ingress, message) in problems {
-            let [namespace, name, uid] =
-                ["namespace", "name", "uid"].map(|field| str_field(&ingress["metadata"], field));
-            let (warning, count) = ((uid.to_owned(), message), counts.entry(uid).or_default());
-            if *count >= WARNINGS_MAX || self.warned.contains(&warning) {
-                continue;
-            }
-            *count += 1;
-            if !before.contains(&warning) {
-                let reference = json!({"apiVersion": "networking.k8s.io/v1", "kind": "Ingress", "namespace": namespace, "name": name, "uid": uid});
-                self.context.events.warn(reference, "NotServed", warning.1.clone());
-            }
-            self.warned.insert(warning);
-        }
-    }
-}
-
-fn missing_file(file: SecretFile<'_>) -> String {
-    match (file.name, file.key) {
-        ("", _) => "proxy-ssl-verify needs a valid proxy-ssl-secret, so no backend is trusted".to_owned(),
-        (name, Some("ca.crt")) => {
-            format!("Secret {name:?} must exist with ca.crt and without ca.crl, so requests are refused")
-        }
-        (name, Some(key)) => format!("Secret {name:?} does not exist or has no key {key}, so requests are refused"),
-        (name, None) => format!("Secret {name:?} does not exist or has no users, so requests are refused"),
     }
 }

@@ -23,10 +23,15 @@ const RELEASE_DELAY: Duration = Duration::from_millis(50);
 const _: () = assert!(USER_ID == trierarch_network::ingress_peer::USER_ID);
 
 impl IngressSync {
+    pub(super) async fn is_proxy_running(&self) -> bool {
+        let [current, next] = [SOCKET, NEXT_SOCKET].map(|name| self.context.config.data_dir.join("memory").join(name));
+        helper_process::connect(&current).await.is_ok() || helper_process::connect(&next).await.is_ok()
+    }
+
     pub(super) async fn send_config(&mut self, table: &Table) -> io::Result<Outcome> {
         let data_dir = self.context.config.data_dir.clone();
         let (directory, connection) = (data_dir.join("memory"), self.connection.take());
-        if table.hosts.is_empty() {
+        if table.is_empty() {
             stop(&directory.join(SOCKET)).await;
             stop(&directory.join(NEXT_SOCKET)).await;
             return Ok(Outcome::default());

@@ -12,6 +12,7 @@ use trierarch_network::services::rules::usable;
 use trierarch_network::{Protocol, Service, ServiceKey, ServicePort};
 
 use super::Inputs;
+use crate::network::gateway::BackendReference;
 
 /// The longest chain of ExternalName Services that is followed.
 const ALIASES_MAX: usize = 4;
@@ -37,6 +38,8 @@ pub(super) struct Transport<'a> {
     pub(super) server_name: Option<&'a str>,
     /// The index of the file with the trusted CAs.
     pub(super) authorities: Option<usize>,
+    /// The index of a BackendTLSPolicy in the plan of the Gateways.
+    pub(super) policy: Option<usize>,
 }
 
 /// The backends of a table. Each appears once.
@@ -86,7 +89,7 @@ impl<'a> Backends<'a> {
         &mut self,
         namespace: &'a str,
         reference: &'a Value,
-        mut transport: Transport<'a>,
+        transport: Transport<'a>,
     ) -> Option<usize> {
         let (name, wanted) = (at(reference, "/service/name"), &reference["service"]["port"]);
         let ports = self.service(namespace, name)?;
@@ -94,6 +97,31 @@ impl<'a> Backends<'a> {
             Some(number) => number.try_into().ok()?,
             None => *ports.by_name.get(wanted["name"].as_str()?)?,
         };
+        self.for_port(namespace, name, port, transport)
+    }
+
+    /// Returns the index of the backend of a Gateway's route. The files of the Gateways start at `first_file`.
+    pub(super) fn for_gateway(&mut self, reference: &'a BackendReference, first_file: usize) -> Option<usize> {
+        let policy = reference.policy.map(|index| &self.inputs.gateways.policies[index]);
+        let transport = Transport {
+            is_tls: (policy.is_some() || reference.is_stream).then_some(policy.is_some()),
+            is_http2: reference.is_http2,
+            server_name: policy.and_then(|policy| policy.server_name.as_deref()),
+            authorities: policy.and_then(|policy| Some(first_file + policy.authorities?)),
+            policy: reference.policy,
+        };
+        let ServiceKey { namespace, name } = &reference.service;
+        self.for_port(namespace, name, reference.port, transport)
+    }
+
+    fn for_port(
+        &mut self,
+        namespace: &'a str,
+        name: &'a str,
+        port: u16,
+        mut transport: Transport<'a>,
+    ) -> Option<usize> {
+        let ports = self.service(namespace, name)?;
         ports.apply_app_protocol(port, &mut transport);
         let Some(host) = ports.service.external_name.as_deref() else {
             return self.add(Server::Service(namespace, name), port, transport);
@@ -176,6 +204,8 @@ impl<'a> Backends<'a> {
         let mut options = BackendOptions::default();
         let endpoints = match server {
             Server::Service(namespace, name) => {
+                let scales_to_zero = self.service(namespace, name)?.service.scales_to_zero;
+                options.on_demand = scales_to_zero.then(|| (format!("{namespace}/{name}"), port));
                 usable(self.service(namespace, name)?.by_number.get(&port)?.endpoints.iter())
             }
             Server::Pods(namespace, name, pod) => {
@@ -195,6 +225,7 @@ impl<'a> Backends<'a> {
                 Vec::new()
             }
         };
+        let policy = transport.policy.map(|index| &self.inputs.gateways.policies[index]);
         options.tls = (transport.is_tls == Some(true)).then(|| BackendTls {
             server_name: match (transport.server_name, server) {
                 (Some(name), _) | (None, Server::External(name)) => Some(name.to_owned()),
@@ -203,7 +234,7 @@ impl<'a> Backends<'a> {
                 }
             },
             authorities: transport.authorities,
-            ..BackendTls::default()
+            ..policy.cloned().unwrap_or_default()
         });
         let index = self.list.len();
         self.list.push(Backend {

@@ -4,6 +4,8 @@
 //! refer to, because each list and each Secret appears once.
 
 mod backends;
+#[cfg(test)]
+mod gateway_tests;
 mod options;
 #[cfg(test)]
 mod tests;
@@ -23,6 +25,7 @@ use trierarch_network::ServiceSnapshot;
 
 use self::backends::{Backends, Purpose, Transport};
 use self::options::Files;
+use crate::network::gateway::Plan;
 
 /// The objects from which the table is built.
 #[derive(Clone, Copy)]
@@ -30,6 +33,7 @@ pub(super) struct Inputs<'a> {
     /// The outlines of the Ingresses to serve, oldest first.
     pub(super) ingresses: &'a [&'a Value],
     pub(super) assignments: &'a [Assignment],
+    pub(super) gateways: &'a Plan,
     pub(super) snapshot: &'a ServiceSnapshot,
     pub(super) services: &'a Reflected<Service>,
     pub(super) cluster_domain: &'a str,
@@ -39,6 +43,8 @@ pub(super) struct Inputs<'a> {
 #[derive(Default)]
 pub(super) struct Compiled<'a> {
     pub(super) table: Table,
+    /// The index in the table for each of [`Plan::backends`].
+    pub(super) gateway_backends: Vec<Option<usize>>,
     /// The namespace and name of the Secret for each index of a key pair.
     pub(super) secrets: Vec<(&'a str, &'a str)>,
     /// The Ingress that each of the first bindings comes from. The remaining bindings are optional.
@@ -99,8 +105,12 @@ pub(super) fn compile<'a>(inputs: &Inputs<'a>) -> Compiled<'a> {
     }
     for source in &sources {
         builder.add_auth_backend(source);
+        builder.add_host_options(source);
     }
     builder.add_bindings(&claims);
+    builder.compiled.gateway_backends = (inputs.gateways.backends.iter())
+        .map(|reference| builder.backends.for_gateway(reference, builder.files.list.len()))
+        .collect();
     for (name, host) in &mut builder.compiled.table.hosts {
         host.tenants.sort_unstable();
         host.tenants.dedup();
@@ -222,6 +232,21 @@ impl<'a> Builder<'a, '_> {
         let host = self.compiled.table.hosts.entry(name.to_owned()).or_default();
         host.tenants.push(tenant);
         host
+    }
+
+    /// Applies the client certificate check of an Ingress to the hosts that it owns, unless an older Ingress has one.
+    fn add_host_options(&mut self, source: &Source<'a>) {
+        let table = &mut self.compiled.table;
+        let file = |file| self.files.index(source.namespace, file);
+        let Some(options) = options::for_hosts(source.ingress, &table.options[source.options], file) else {
+            return;
+        };
+        for host in items(source.served.spec, "rules").map(|rule| str_field(rule, "host")) {
+            if self.owners.access(or(host, ANY_HOST), source.namespace) == Access::Owner {
+                table.host_options.entry(host.to_owned()).or_insert(table.options.len());
+            }
+        }
+        table.options.push(options);
     }
 
     /// Sets the server for an Ingress's `auth-url`. All routes must have been added.

@@ -3,6 +3,7 @@
 
 use std::collections::HashMap;
 
+use serde_json::Value;
 use trierarch_api::ingress::{SecretFile, Served, Settings};
 use trierarch_api::json::items;
 use trierarch_ingress::options::{
@@ -96,9 +97,33 @@ pub(super) fn for_routes<'a>(served: &Served<'a>, mut file: impl FnMut(SecretFil
     }
 }
 
+/// Returns the options that an Ingress with the options `own` sets for all paths of the hosts that it owns.
+pub(super) fn for_hosts<'a>(
+    outline: &Value,
+    own: &RouteOptions,
+    file: impl FnOnce(SecretFile<'a>) -> usize,
+) -> Option<RouteOptions> {
+    let certificate = if Served::closes_hosts(outline) {
+        // Without a valid reference the file is empty, and no client is trusted.
+        ClientCertificate {
+            authorities: file(SecretFile::default()),
+            ..ClientCertificate::default()
+        }
+    } else {
+        own.client_certificate.clone()?
+    };
+    Some(RouteOptions {
+        // This check runs first, so a refusal would hide the redirect of a route.
+        redirects_to_https: !certificate.is_optional,
+        client_certificate: Some(certificate),
+        ..RouteOptions::default()
+    })
+}
+
 pub(super) fn transport<'a>(settings: &Settings<'a>, file: impl FnOnce(SecretFile<'a>) -> usize) -> Transport<'a> {
     let protocol = settings.text("backend-protocol");
     Transport {
+        policy: None,
         is_tls: protocol.map(|protocol| matches!(protocol, "HTTPS" | "GRPCS")),
         is_http2: matches!(protocol, Some("GRPC" | "GRPCS")),
         server_name: settings.text("proxy-ssl-name"),

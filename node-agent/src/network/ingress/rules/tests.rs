@@ -55,9 +55,11 @@ fn compiled(ingresses: &[Value]) -> (Table, Vec<String>) {
         Vec::from_iter(ingresses),
         crate::network::services::snapshot(&services, &slices, "n1"),
     );
+    let gateways = Plan::default();
     let compiled = compile(&Inputs {
         ingresses: &ingresses,
         assignments: &[],
+        gateways: &gateways,
         snapshot: &snapshot,
         services: &services,
         cluster_domain: "cluster.local",
@@ -159,6 +161,30 @@ fn annotated(prefix: &str, service: &str, port: u16, annotations: &[(&str, &str)
     }));
     outline["metadata"] = json!({"namespace": namespace, "name": "site"});
     outline
+}
+
+#[test]
+fn the_owners_oldest_client_certificate_check_covers_the_host() {
+    // Returns the verify depth of the host's check. A check that admits no client has none.
+    let depth = |ingresses: &[(&str, &str, &str)]| {
+        let mut owner = ingress("a", "x.org", 5, "x.org");
+        owner["metadata"]["annotations"][SHARE_ANNOTATION] = "b".into();
+        let others = ingresses.iter().map(|(service, name, value)| {
+            let mut other = annotated("/", service, 80, &[("auth-tls-secret", "ca"), (name, value)]);
+            claims::write(&mut other, &[("x.org".to_owned(), 9)].into());
+            other
+        });
+        let (table, _) = compiled(&Vec::from_iter(others.chain([owner])));
+        let options = &table.options[*table.host_options.get("x.org")?];
+        Some(options.client_certificate.as_ref()?.intermediates_max)
+    };
+    let deep = |service, depth| (service, "auth-tls-verify-depth", depth);
+    let (guest, stranger) = (deep("b/web", "1"), deep("c/web", "1"));
+    assert_eq!(depth(&[guest, stranger, ("b/web", "auth-tls-match-cn", "a")]), None);
+    assert_eq!(depth(&[guest, deep("a/web", "2"), deep("a/web", "3")]), Some(Some(2)));
+    assert_eq!(depth(&[("a/web", "auth-tls-verify-client", "off")]), None);
+    assert_eq!(depth(&[("a/web", "auth-tls-match-cn", "a")]), Some(None));
+    assert_eq!(depth(&[("a/web", "auth-tls-secret", "other/ca")]), Some(None));
 }
 
 #[test]

@@ -1,0 +1,19 @@
+//! The node's side of Gateway API.
+//!
+//! [`redirect`] sends the connections for a Gateway's Service to the node's proxy. While such a Service exists, a task
+//! ([`resolver`]) watches the objects and turns them into a [`Plan`], which has neither endpoints nor addresses. The
+//! loop that updates the proxy adds the latest plan to its table ([`merge`]), and does not wait for the task.
+
+mod collection;
+mod convert;
+mod merge;
+mod plan;
+mod redirect;
+mod resolver;
+
+pub(super) use self::merge::Loaded;
+pub(super) use self::plan::{BackendReference, Plan};
+pub(super) use self::redirect::{Frontends, redirect_to_proxy};
+#[cfg(test)]
+pub(super) use self::resolver::Cluster;
+pub(super) use self::resolver::Resolver;
