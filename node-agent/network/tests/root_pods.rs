@@ -4,9 +4,11 @@
 mod world;
 
 use std::collections::BTreeSet;
-use std::net::Ipv4Addr;
+use std::net::{Ipv4Addr, TcpStream};
+use std::time::Duration;
 
-use trierarch_network::{Bridge, HostPort, PodAttachment, PodNetwork, Protocol, netns};
+use trierarch_network::policy::{Direction, Port, Table};
+use trierarch_network::{Bridge, HostPort, PodAttachment, PodNetwork, Protocol, ingress_peer, netns};
 use world::{BRIDGE, OUTSIDE, Space, World, attach};
 
 #[test]
@@ -82,6 +84,40 @@ fn nodes_without_a_common_link_use_the_tunnel() {
     assert!(route.contains("dev tri-vxlan"), "{route}");
     world.one.space.block_on(world.one.pods.set_peers(&[])).unwrap();
     assert_eq!(world.one.space.look("ip", &["route", "show", "10.244.2.0/24"]), "");
+}
+
+#[test]
+fn a_policy_recognises_the_proxy_with_and_without_the_tunnel() {
+    for has_tunnel in [true, false] {
+        let world = World::with_tunnel(has_tunnel);
+        let ((client, _), (server, ip)) = (world.one.pod("client"), world.two.pod("server"));
+        let (remote, local) = (&world.one.space, &world.two.space);
+        server.serve("server", 8080);
+        let mut table = Table::default();
+        let proxy = table.pods("proxy", &|| vec![ingress_peer::ADDRESS]);
+        let allowed = table.allow(Direction::Ingress, &[proxy], &[Port::Any]);
+        table.isolate(Direction::Ingress, ip, &[allowed].into());
+        // With `reject`, the test need not wait for timeouts.
+        local.look("nft", &[&table.changes(None).replace(" drop\n", " reject\n")]);
+        let is_served = |space: &Space, user: u32| {
+            let connected = space.run(|| {
+                // This user owns the sockets of this thread only.
+                nix::unistd::setfsuid(user.into());
+                TcpStream::connect_timeout(&(ip, 8080).into(), Duration::from_secs(10))
+            });
+            connected.is_ok_and(|mut stream| world::read_line(&mut stream).unwrap().starts_with("server"))
+        };
+        assert!(is_served(remote, ingress_peer::USER_ID) && is_served(local, ingress_peer::USER_ID));
+        let imitation = format!(
+            "table ip imitation {{ chain output {{ type filter hook output priority -200; \
+             ip daddr {ip} ip dscp set 7 ip ttl set 255; }}; }}"
+        );
+        for (space, user) in [(remote, 0), (&client, ingress_peer::USER_ID)] {
+            assert!(!is_served(space, user));
+            assert!(space.look("nft", &["--echo", &imitation]).contains("imitation"));
+            assert!(!is_served(space, user), "the mark was forged");
+        }
+    }
 }
 
 #[test]
