@@ -16,10 +16,13 @@ mod link;
 mod netlink;
 mod nft;
 mod sysctl;
+pub mod unserved;
 
 pub mod apply;
 pub mod bridge;
 pub mod firewall;
+pub mod floating;
+pub mod hold;
 pub mod ingress_peer;
 pub mod ipam;
 pub mod plan;

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::os::fd::{AsRawFd, BorrowedFd};
 
 use netlink_packet_core::{NLM_F_EXCL, NLM_F_REPLACE};
-use netlink_packet_route::address::{AddressAttribute, AddressMessage, AddressScope};
+use netlink_packet_route::address::{AddressAttribute, AddressMessage, AddressScope, CacheInfo};
 use netlink_packet_route::link::{
     InfoData, InfoKind, InfoVeth, InfoVxlan, LinkAttribute, LinkFlags, LinkInfo, LinkMessage,
 };
@@ -256,6 +256,32 @@ impl Links {
             NLM_F_EXCL,
         );
         ignore_errnos(added, &[libc::EEXIST])
+    }
+
+    /// Adds or renews an address that the kernel removes after `seconds`. Its scope keeps it from being chosen as the
+    /// source of connections to other hosts.
+    pub(crate) fn lease_address(
+        &mut self,
+        index: u32,
+        address: Ipv4Addr,
+        label: &str,
+        seconds: u32,
+    ) -> Result<(), NetlinkError> {
+        let mut lifetime = CacheInfo::default();
+        (lifetime.ifa_preferred, lifetime.ifa_valid) = (seconds, seconds);
+        let mut message = AddressMessage::default();
+        message.header.family = AddressFamily::Inet;
+        message.header.prefix_len = 32;
+        message.header.scope = AddressScope::Host;
+        message.header.index = index;
+        message.attributes = vec![
+            AddressAttribute::Local(address.into()),
+            AddressAttribute::Label(label.to_owned()),
+            AddressAttribute::CacheInfo(lifetime),
+        ];
+        let message = RouteNetlinkMessage::NewAddress(message);
+        self.netlink
+            .create(&format!("add address {address}"), message, NLM_F_REPLACE)
     }
 
     /// Removes an address from a link. Succeeds if the link does not have it.
