@@ -8,12 +8,15 @@ mod annotations;
 mod certificates;
 mod csi;
 mod disk_limits;
+mod floating;
+mod gateway;
 mod ingress_process;
 mod isolation;
 mod leaks;
 mod monitoring;
 mod mounts;
 mod noisy_neighbour;
+mod scale_to_zero;
 mod scenario;
 mod services;
 mod static_pods;
@@ -76,8 +79,11 @@ fn main() -> Result<ExitCode> {
         traffic::policies_apply_to_the_first_packet_and_to_open_connections,
         traffic::a_site_stays_available_during_rollout_scaling_and_drain,
         annotations::nginx_annotations_take_effect_and_fail_closed,
+        gateway::a_gateway_follows_its_crds_and_grants,
         ingress_process::policies_treat_the_proxy_alike_on_every_node,
         ingress_process::a_renewal_and_an_upgrade_drop_no_request,
+        floating::services_and_ingresses_get_addresses_from_a_range,
+        scale_to_zero::requests_start_the_pods_and_keep_them_running,
         noisy_neighbour::a_tenant_cannot_hurt_the_others,
         storage::unusable_claims_and_volumes_report_events,
         storage::ephemeral_volumes_follow_the_pod_lifecycle,

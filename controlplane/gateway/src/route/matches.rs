@@ -6,9 +6,8 @@ use trierarch_api::json::{has, str_field};
 use crate::fields::{Problem, check, check_items, check_text, is_token, text_or};
 use crate::model::RouteKind;
 
-/// Every node compiles the regular expressions, and keeps them in memory.
-const REGEXES_PER_NAMESPACE_MAX: usize = 1024;
-/// The proxy has the same limits.
+/// The proxy has the same three limits.
+const REGEXES_PER_NAMESPACE_MAX: usize = 1000;
 const SOURCE_BYTES_MAX: usize = 1024;
 const COMPILED_BYTES_MAX: usize = 64 << 10;
 /// An expression of this length is far below the compiled limit, unless it has counted repetitions or flags.
