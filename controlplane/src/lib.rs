@@ -5,6 +5,8 @@
 //!
 //! Start with [`master`] (the startup order), then [`leadership`] (the leader-only components), then [`identity`].
 
+mod address_range;
+pub mod api_address;
 pub mod audit;
 mod autoscaler_metrics;
 pub mod backups;

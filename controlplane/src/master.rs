@@ -16,6 +16,7 @@ use trierarch_client::JoinToken;
 use trierarch_client::token::Admits;
 use trierarch_raft::{Store, StoreConfig};
 
+use crate::api_address::{self, ApiAddress};
 use crate::bootstrap::{self, ClusterSettings};
 use crate::encryption::{self, Encryption};
 use crate::identity::pki::{self, Pki};
@@ -25,7 +26,7 @@ use crate::leadership::{self, Parts};
 use crate::raft_api::RaftApi;
 use crate::replication::Replication;
 use crate::short_periods::ShortPeriods;
-use crate::{backups, data_dir, masters, registry, rotation};
+use crate::{backups, data_dir, registry, rotation};
 
 /// The way in which a master starts.
 #[derive(Clone, Debug)]
@@ -164,6 +165,10 @@ pub struct Extras {
     pub external: Option<Arc<external::ExternalAuth>>,
     /// The audit policy and backends. The default has no backend, and so audits nothing.
     pub audit: crate::audit::Config,
+    /// The API's floating address to store for the cluster. `None` keeps the stored address.
+    pub api_address: Option<api_address::Setting>,
+    /// The range of floating addresses to store for the cluster. `None` keeps the stored range.
+    pub load_balancer_range: Option<trierarch_api::address_range::AddressRange>,
 }
 
 /// Like [`run`], but with additional options.
@@ -324,10 +329,14 @@ async fn serve_with(
         Replication::following(content, store.clone(), Arc::clone(&pki.agents), pki.bundles()).with_periods(periods),
     );
     let repair = actix_rt::spawn(Arc::clone(&replication).repair());
+    let floating = ApiAddress::open(store, &pki, &config.data_dir, config.listen, extras.api_address)?;
     let pki_of_routes = Arc::clone(&pki);
     let server = trierarch_apiserver::serve_with_handover(
         trierarch_apiserver::Config {
-            listeners: vec![Arc::new(listener)],
+            listeners: [Arc::new(listener)]
+                .into_iter()
+                .chain(floating.listener.clone())
+                .collect(),
             tls: Arc::clone(&pki.server),
             settings,
             extra: Some(Arc::new(move |routes, api| {
@@ -375,7 +384,8 @@ async fn serve_with(
     };
     let follower = actix_rt::spawn(follower.run());
     let renewal = actix_rt::spawn(renew(Arc::clone(&pki)));
-    let announcement = actix_rt::spawn(masters::announce(store.clone(), config.names(&extras.dns_names)));
+    let range = crate::address_range::store(Arc::clone(server.api()), extras.load_balancer_range);
+    let range = actix_rt::spawn(range);
     let schedule = extras.backups.or_else(|| periods.backups(&config.data_dir));
     let is_backup_failing = Arc::new(std::sync::atomic::AtomicBool::new(false));
     let _backup_metrics = server
@@ -398,13 +408,14 @@ async fn serve_with(
         }
         // The supervisor restarts the master from its on-disk state.
         reason = store.stopped() => Some(reason),
+        () = Box::pin(floating.run()) => None,
     };
     tracing::info!("Shutting down");
     renewal.abort();
     follower.abort();
     backups.abort();
     encryption_task.abort();
-    announcement.abort();
+    range.abort();
     repair.abort();
     // Transfers leadership before this master stops serving.
     if store.leadership().borrow().established
@@ -412,7 +423,7 @@ async fn serve_with(
     {
         tracing::debug!(%error, "Could not transfer leadership");
     }
-    server.stop().await;
+    tokio::join!(server.stop(), floating.withdraw());
     leader.abort();
     match failure {
         Some(reason) => bail!("the store has stopped: {reason}"),

@@ -142,7 +142,11 @@ pub(crate) fn check_joiner(store: &Store, query: &str) -> Result<(), ApiError> {
 
 /// Returns the names and addresses that no node may claim, except those that can only be determined from API objects.
 pub fn reserved(store: &Store, settings: &ClusterSettings) -> Reserved {
-    let listed = listed(store);
+    let mut listed = listed(store);
+    let floating = crate::api_address::stored(&store.view());
+    listed
+        .addresses
+        .extend(floating.map(|address| IpAddr::V4(*address.ip())));
     Reserved {
         master_names: listed.dns_names,
         master_addresses: listed.addresses,

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
+use trierarch_network::floating;
 
 use crate::cluster::topology::API_PORT;
 
@@ -85,7 +86,8 @@ fn source_address_for(master: &str) -> Option<Ipv4Addr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
     socket.connect(master).ok()?;
     match socket.local_addr().ok()?.ip() {
-        IpAddr::V4(own) if !own.is_loopback() => Some(own),
+        // The holder of the API's floating address reaches it from that same address.
+        IpAddr::V4(own) if !own.is_loopback() => Some(floating::own_address_near(own).unwrap_or(own)),
         _ => None,
     }
 }
@@ -100,9 +102,9 @@ fn choose(addresses: &[(String, Ipv4Addr)], routes: &str) -> Option<Ipv4Addr> {
 }
 
 fn usable(addresses: &[(String, Ipv4Addr)]) -> impl Iterator<Item = &(String, Ipv4Addr)> {
-    addresses
-        .iter()
-        .filter(|(link, address)| link != "lo" && !link.starts_with("tri-") && !address.is_link_local())
+    addresses.iter().filter(|(link, address)| {
+        link != "lo" && !link.starts_with("lo:tri") && !link.starts_with("tri-") && !address.is_link_local()
+    })
 }
 
 fn default_route_address(addresses: &[(String, Ipv4Addr)], routes: &str) -> Option<Ipv4Addr> {

@@ -40,7 +40,11 @@ pub async fn expiring_token(master: &Instance, lifetime: Duration) -> anyhow::Re
 
 /// Returns the shell command to run on the new machine, without the token.
 pub fn command(master: &Instance, role: Role) -> String {
-    let join = master.servers.iter().map(|server| format!("--join={server}"));
+    let floating = master.floating_server();
+    let join = floating
+        .iter()
+        .chain(&master.servers)
+        .map(|server| format!("--join={server}"));
     let sans = master
         .sans
         .iter()

@@ -2,6 +2,8 @@
 //! it.
 
 pub mod address;
+pub mod address_range;
+pub mod api_address;
 pub mod audit;
 pub mod backups;
 pub mod external_auth;
@@ -200,6 +202,11 @@ impl Instance {
         ))
     }
 
+    /// Returns the URL of the API's floating address, if this master knows one.
+    pub fn floating_server(&self) -> Option<String> {
+        trierarch_controlplane::api_address::remembered(&self.data_dir).map(|address| format!("https://{address}"))
+    }
+
     /// Returns the path of the administrator's kubeconfig on a master.
     pub fn kubeconfig(&self) -> PathBuf {
         self.data_dir.join(KUBECONFIG)
@@ -210,7 +217,10 @@ impl Instance {
     /// # Errors
     /// Fails if the keys cannot be read or the file cannot be written.
     pub fn write_kubeconfig(&self) -> anyhow::Result<()> {
-        admin_config::write(&self.kubeconfig(), &self.admin_config(None)?)
+        admin_config::write(
+            &self.kubeconfig(),
+            &self.admin_config(self.floating_server().as_deref())?,
+        )
     }
 
     /// Returns a client with the instance's credentials: the administrator's on a master, the node's on a node.

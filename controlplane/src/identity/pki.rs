@@ -4,7 +4,7 @@
 //! Only the bundle is stored on disk. Issuing a certificate takes 30 microseconds, so there are no certificate files
 //! that could be lost, copied or left to expire.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -109,6 +109,7 @@ pub struct Pki {
     /// When this master's certificates were issued.
     issued_at: ArcSwap<Timestamp>,
     names: Names,
+    floating_address: parking_lot::Mutex<Option<Ipv4Addr>>,
 }
 
 /// The user name with which the API server connects to agents.
@@ -136,6 +137,7 @@ impl Pki {
             agents: Arc::new(ArcSwap::from_pointee(client_config(&bundle, &for_agents, now)?)),
             bundle,
             names,
+            floating_address: None.into(),
         })
     }
 
@@ -164,8 +166,25 @@ impl Pki {
         Ok(())
     }
 
+    /// Returns the names in this master's certificates.
+    pub(crate) fn names(&self) -> Names {
+        let mut names = self.names.clone();
+        names.addresses.extend(self.floating_address.lock().map(IpAddr::V4));
+        names
+    }
+
+    /// Sets the API's floating address in the certificates. It must be called on the same thread as [`Pki::renew`].
+    pub(crate) fn set_floating_address(&self, address: Option<Ipv4Addr>, now: Timestamp) -> Result<(), PkiError> {
+        let previous = std::mem::replace(&mut *self.floating_address.lock(), address);
+        if previous == address {
+            return Ok(());
+        }
+        self.renew(now)
+            .inspect_err(|_| *self.floating_address.lock() = previous)
+    }
+
     fn issue_from(&self, bundle: &Bundle, now: Timestamp) -> Result<(), PkiError> {
-        let fresh = Self::new(bundle.clone(), self.names.clone(), now)?;
+        let fresh = Self::new(bundle.clone(), self.names(), now)?;
         self.peer_cas.replace(&fresh.peer_cas.pem()).map_err(invalid_pem)?;
         self.server.store(fresh.server.load_full());
         self.agents.store(fresh.agents.load_full());

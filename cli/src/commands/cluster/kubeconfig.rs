@@ -28,7 +28,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     if let Some(server) = &args.server {
         let master = Instance::master(&data_dir)?;
         let host = server.parse::<http::Uri>()?.host().unwrap_or_default().to_owned();
-        if host != master.name && host != master.address.to_string() && !master.sans.contains(&host) {
+        let is_floating = master.floating_server().as_ref() == Some(server);
+        if !is_floating && host != master.name && host != master.address.to_string() && !master.sans.contains(&host) {
             eprintln!(
                 "Clients accept the certificate only if {host} is the master's own address or the master was started with --san {host}."
             );

@@ -75,6 +75,10 @@ pub struct Args {
     pub handover: Option<PathBuf>,
     #[command(flatten)]
     pub networks: Networks,
+    #[command(flatten)]
+    pub api: machine::api_address::ApiAddressOption,
+    #[command(flatten)]
+    pub range: machine::address_range::RangeOption,
     /// Lifetime in seconds of the certificates that this master issues to itself; they are renewed after two thirds of
     /// it
     #[arg(long, env = "TRIERARCH_CERTIFICATE_SECONDS", default_value_t = 365 * 24 * 3600, value_parser = clap::value_parser!(u32).range(10..))]
@@ -148,6 +152,9 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         (false, true, _) => Start::Resume,
     };
     let images_dir = args.images_dir.unwrap_or_else(|| args.data_dir.join("images"));
+    let load_balancer_range = args.range.outside(&args.networks)?;
+    let is_setup = args.service || !pki::bundle_path(&args.data_dir).exists();
+    let api_address = args.api.check(&args.networks, is_setup && !args.supervised)?;
     let backups = args.backups.schedule()?;
     let encryption = args.encryption.load()?;
     let external = args.external_auth.load(&args.networks.cluster_domain)?;
@@ -192,6 +199,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         encryption,
         external,
         audit,
+        api_address,
+        load_balancer_range,
     };
     if !args.supervised {
         extras.on_serving = Some(Box::new(move || {

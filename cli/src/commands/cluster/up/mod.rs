@@ -20,6 +20,8 @@ use crate::cluster::supervisor::{self, CONTAINER_GRACE_PERIOD, SupervisorCommand
 use crate::cluster::teardown::RemoveOptions;
 use crate::cluster::topology::{Machine, Topology};
 use crate::cluster::{aside, kept_volumes, lock, stop};
+use crate::machine::address_range::RangeOption;
+use crate::machine::api_address::ApiAddressOption;
 use crate::quantity;
 
 /// Arguments of `up`.
@@ -65,6 +67,10 @@ pub struct Args {
     /// (repeatable). The options are kept for later starts until you replace them, or remove them with --server-arg=''
     #[arg(long = "server-arg", value_name = "OPTION", allow_hyphen_values = true)]
     pub server_args: Vec<String>,
+    #[command(flatten)]
+    pub range: RangeOption,
+    #[command(flatten)]
+    pub api: ApiAddressOption,
     /// Stay in the foreground until the cluster stops, and stop it on SIGTERM; for use with a service manager
     #[arg(long)]
     pub foreground: bool,
@@ -105,6 +111,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
                     .collect()
             }),
         },
+        range: args.range.clone(),
+        api: args.api,
         machine: host_capacity()?,
         time_limit: Duration::from_secs(args.timeout),
         began,
@@ -125,6 +133,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
                 "Could not make the retained volumes available to claims; the next trierarch up will retry: {error:#}"
             ),
         }
+        args.range.store(&topology).await?;
         drop(dir_lock);
         crate::data_dir::unlock_image(&data_dir);
         print_summary(&topology, &kubeconfig(&topology), began.at);
@@ -174,6 +183,8 @@ fn quarantine_cluster(data_dir: &Path, error: &anyhow::Error) -> anyhow::Result<
 /// The parameters of one `up` invocation.
 struct Start {
     overrides: ClusterOverrides,
+    range: RangeOption,
+    api: ApiAddressOption,
     machine: Machine,
     time_limit: Duration,
     began: StartTime,
@@ -184,10 +195,12 @@ impl Start {
     /// commands out of the directory.
     async fn attempt(&self, data_dir: &Path, dir_lock: &mut Option<DataDirLock>) -> anyhow::Result<Topology> {
         let existing = load_stopped_cluster(data_dir).await?;
-        let topology = match &existing {
+        let mut topology = match &existing {
             Some(previous) => self.overrides.resume(previous, self.machine)?,
             None => crate::cluster::check::fill_defaults(&self.overrides)?.new_cluster(data_dir, self.machine)?,
         };
+        self.range.check(&topology)?;
+        self.api.apply(&mut topology)?;
         server_args::check(&topology.server_args)?;
         if let Some(resumed) = &existing {
             eprintln!("Resuming cluster {:?} in {} ...", resumed.name, data_dir.display());

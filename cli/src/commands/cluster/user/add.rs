@@ -35,7 +35,8 @@ pub struct Args {
     /// Time after which the kubeconfig expires, from 10m to 365d
     #[arg(long, default_value = "30d", value_parser = parse_lifetime)]
     ttl: Duration,
-    /// Name or address at which the user reaches the masters [default: the one that this command uses]
+    /// Name or address at which the user reaches the masters [default: their --api-address, or the one that this
+    /// command uses]
     #[arg(long, value_parser = crate::machine::address::master_url)]
     server: Option<String>,
 }
@@ -51,7 +52,10 @@ pub async fn run(data_dir: &Path, args: &Args) -> anyhow::Result<()> {
         args.name
     );
     let (client, own_kubeconfig) = super::connect(data_dir)?;
-    let cluster = shareable_cluster(&own_kubeconfig, args.server.as_deref())?;
+    let master = crate::machine::Instance::master(data_dir).ok();
+    let master = master.filter(|_| !crate::machine::is_kubeconfig_env_set());
+    let server = args.server.clone().or_else(|| master?.floating_server());
+    let cluster = shareable_cluster(&own_kubeconfig, server.as_deref())?;
     let role_kind = find_role(&client, args).await?;
     let records = super::labelled(&client, RECORDS, Some(&args.name)).await?;
     let credentials = issue_after_revocations(&client, args, &records).await?;

@@ -1,0 +1,250 @@
+//! The API's floating address. Each master adds it to its certificate and competes for it, using only local state.
+
+mod plan;
+
+use std::collections::BTreeMap;
+use std::net::{SocketAddr, SocketAddrV4, TcpListener};
+use std::os::fd::AsRawFd as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::ensure;
+use bytes::Bytes;
+use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, sockopt};
+use trierarch_network::floating::{Candidate, Config, Floating};
+use trierarch_raft::{Cause, Committed, Guard, Op, Store, Txn, TxnId, View};
+
+pub use self::plan::Setting;
+use self::plan::{Health, Record};
+use crate::identity::pki::{Pki, write_private};
+
+const PREFIX: &[u8] = b"~api-address/setting/";
+const KEY: &[u8] = b"~api-address/setting/current";
+const FILE: &str = "pki/api-address.json";
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const TIMEOUT: Duration = Duration::from_secs(10);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How long a stopping master keeps the address, so that its clients see their connections close.
+const CLOSE_DELAY: Duration = Duration::from_millis(100);
+
+/// Returns the API's floating address as the master with this data directory last knew it.
+pub fn remembered(data_dir: &Path) -> Option<SocketAddrV4> {
+    load(data_dir)?.address
+}
+
+/// Returns the API's floating address according to the store.
+pub(crate) fn stored(view: &View) -> Option<SocketAddrV4> {
+    read(view)?.address
+}
+
+/// This master's part in serving the floating address.
+pub(crate) struct ApiAddress {
+    store: Store,
+    pki: Arc<Pki>,
+    data_dir: PathBuf,
+    option: Option<Setting>,
+    listen: SocketAddr,
+    floating: Floating,
+    /// The additional socket of a master that does not listen on all addresses.
+    pub listener: Option<Arc<TcpListener>>,
+}
+
+impl ApiAddress {
+    pub(crate) fn open(
+        store: &Store,
+        pki: &Arc<Pki>,
+        data_dir: &Path,
+        listen: SocketAddr,
+        option: Option<Setting>,
+    ) -> anyhow::Result<Self> {
+        let group = format!("api/{}", pki.bundle.cluster_id);
+        let mut this = Self {
+            store: store.clone(),
+            pki: Arc::clone(pki),
+            data_dir: data_dir.to_owned(),
+            option,
+            listen,
+            floating: Floating::new(Config {
+                group,
+                assign: true,
+                state_file: None,
+            }),
+            listener: None,
+        };
+        let address = this.adopt(&store.view())?;
+        if let Some(address) = address.filter(|address| !this.listens_on(*address) && !listen.ip().is_loopback()) {
+            let warn = |error: &_| tracing::warn!(%address, %error, "Could not listen on the API's floating address");
+            this.listener = listen_in_advance(address).inspect_err(warn).ok().map(Arc::new);
+        }
+        Ok(this)
+    }
+
+    /// Stores this master's option and follows the cluster's setting, until the future is dropped. It also announces
+    /// the master, because the setting changes the names in its certificate.
+    pub(crate) async fn run(&self) {
+        let store_option = async {
+            while self.option.is_some()
+                && let Err(error) = self.store_option().await
+            {
+                tracing::debug!(%error, "Could not store the API's floating address, retrying");
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        };
+        let follow = async {
+            loop {
+                if let Err(error) = self.serve_until_changed().await {
+                    tracing::warn!(%error, "Could not apply the API's floating address, retrying");
+                    self.floating.set(BTreeMap::new());
+                    tokio::time::sleep(RETRY_DELAY).await;
+                }
+            }
+        };
+        tokio::join!(store_option, follow);
+    }
+
+    /// Hands the address to another master while the API server stops.
+    pub(crate) async fn withdraw(&self) {
+        if self.is_holder() {
+            tokio::time::sleep(CLOSE_DELAY).await;
+        }
+        let floating = self.floating.clone();
+        let _expires_anyway = tokio::task::spawn_blocking(move || floating.withdraw()).await;
+    }
+
+    async fn serve_until_changed(&self) -> anyhow::Result<()> {
+        let (address, revision) = {
+            let view = self.store.view();
+            (self.adopt(&view)?, view.revision())
+        };
+        let serve = async {
+            tokio::join!(
+                crate::masters::announce(self.store.clone(), self.pki.names()),
+                self.compete(address)
+            );
+            std::future::pending().await
+        };
+        let changed = async {
+            // A watch fails if a snapshot replaces the state.
+            if async { self.store.watch(PREFIX, revision).await?.next().await }
+                .await
+                .is_err()
+            {
+                tokio::time::sleep(CHECK_INTERVAL).await;
+            }
+        };
+        tokio::select! {
+            () = serve => Ok(()),
+            () = changed => Ok(()),
+        }
+    }
+
+    /// Puts the current address into the certificate and the file, and returns it.
+    fn adopt(&self, view: &View) -> anyhow::Result<Option<SocketAddrV4>> {
+        let saved = load(&self.data_dir).unwrap_or_default();
+        // After a crash, the store may lack its latest entries until there is a quorum.
+        let record = self.with_option(read(view).unwrap_or_else(|| saved.clone()));
+        self.pki
+            .set_floating_address(record.address.map(|address| *address.ip()), crate::clock::now())?;
+        if record != saved
+            && let Err(error) = write_private(&self.data_dir.join(FILE), &serde_json::to_vec(&record)?)
+        {
+            tracing::warn!(%error, "Could not save the API's floating address");
+        }
+        Ok(record.address)
+    }
+
+    async fn compete(&self, address: Option<SocketAddrV4>) {
+        let Some(address) = address.filter(|address| self.listens_on(*address)) else {
+            if let Some(address) = address {
+                tracing::warn!(%address, "This master does not listen on the API's floating address: restart it");
+            }
+            return self.floating.set(BTreeMap::new());
+        };
+        let (mut health, mut last) = (Health::default(), None);
+        loop {
+            let is_ready = self.store.ready(CHECK_INTERVAL).await.is_ok();
+            let status = self.store.status();
+            let is_member = status.members.iter().any(|member| member.id == status.node_id);
+            let candidate = Candidate {
+                rank: status.node_id.try_into().unwrap_or(u16::MAX),
+                fallback: !health.check(is_ready && is_member, status.heard_ms, self.is_holder()),
+            };
+            if last.replace(candidate) != Some(candidate) {
+                self.floating.set([(*address.ip(), candidate)].into());
+            }
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    async fn store_option(&self) -> anyhow::Result<()> {
+        let view = self.store.linearizable_view(TIMEOUT).await?;
+        let stored = read(&view).unwrap_or_default();
+        let record = self.with_option(stored.clone());
+        if record == stored {
+            if self.option != Some(Setting(record.address.map(|address| *address.ip()))) {
+                tracing::warn!("Ignored --api-address because the cluster's address was changed later");
+            }
+            return Ok(());
+        }
+        let (key, value) = (Bytes::from_static(KEY), serde_json::to_vec(&record)?.into());
+        let txn = Txn {
+            id: TxnId::random(),
+            guards: vec![match view.get(KEY).map(|stored| stored.revision) {
+                Some(revision) => Guard::Revision {
+                    key: key.clone(),
+                    revision,
+                },
+                None => Guard::Absent { key: key.clone() },
+            }],
+            ops: vec![Op::Put {
+                key,
+                value,
+                split: 0,
+                terms: Vec::new(),
+            }],
+            cause: Cause {
+                user: "system:master".to_owned(),
+                agent: format!("trierarch-master/{}", self.pki.names().master),
+                verb: "announce".to_owned(),
+                time_unix_ms: crate::clock::now().as_millisecond(),
+            },
+        };
+        let outcome = self.store.txn(txn, TIMEOUT).await?;
+        ensure!(matches!(outcome, Committed::At(_)), "another master changed it");
+        Ok(())
+    }
+
+    fn with_option(&self, record: Record) -> Record {
+        record.with_option(self.store.node_id(), self.option, self.listen.port())
+    }
+
+    fn is_holder(&self) -> bool {
+        !self.floating.status().borrow().held.is_empty()
+    }
+
+    fn listens_on(&self, address: SocketAddrV4) -> bool {
+        let additional = self.listener.as_ref().and_then(|listener| listener.local_addr().ok());
+        additional == Some(address.into())
+            || (self.listen.ip().is_unspecified() && self.listen.port() == address.port())
+    }
+}
+
+fn read(view: &View) -> Option<Record> {
+    serde_json::from_slice(&view.get(KEY)?.value).ok()
+}
+
+fn load(data_dir: &Path) -> Option<Record> {
+    serde_json::from_slice(&std::fs::read(data_dir.join(FILE)).ok()?).ok()
+}
+
+/// Listens on an address that the machine does not have yet.
+fn listen_in_advance(address: SocketAddrV4) -> nix::Result<TcpListener> {
+    let flags = SockFlag::SOCK_CLOEXEC | SockFlag::SOCK_NONBLOCK;
+    let fd = socket::socket(AddressFamily::Inet, SockType::Stream, flags, None)?;
+    socket::setsockopt(&fd, sockopt::ReuseAddr, &true)?;
+    socket::setsockopt(&fd, sockopt::IpFreebind, &true)?;
+    socket::bind(fd.as_raw_fd(), &SockaddrIn::from(address))?;
+    socket::listen(&fd, Backlog::MAXCONN)?;
+    Ok(fd.into())
+}
