@@ -17,6 +17,8 @@ use crate::{gateway, hostname};
 /// Each combination of a listener, a host name and a match is an entry in every node's routing table. Older routes have
 /// precedence within this limit.
 const ENTRIES_PER_NAMESPACE_MAX: usize = 100_000;
+/// The text in the rules of a route counts toward the same limit.
+const BYTES_PER_ENTRY: usize = 256;
 
 /// The positions of our Gateways.
 pub(crate) struct GatewayIndex<'a>(HashMap<Name<'a>, usize>);
@@ -133,11 +135,12 @@ fn attach<'a>(
     matching.retain(|(listener, _)| listener.attachments.last().is_none_or(|last| last.route != route_index));
     let hosts: usize = matching.iter().map(|(_, hostnames)| hostnames.len()).sum();
     let matches: usize = route.rules.iter().map(|rule| rule.matches.len()).sum();
-    *budget = budget.checked_sub(hosts * matches.max(1)).ok_or_else(|| {
+    let entries = hosts * matches.max(1) + text_bytes(&spec["rules"]) / BYTES_PER_ENTRY;
+    *budget = budget.checked_sub(entries).ok_or_else(|| {
         let limit = format!("{ENTRIES_PER_NAMESPACE_MAX} combinations of listener, host name and match");
         Problem::new(
             "LimitExceeded",
-            format!("the routes of a namespace can have at most {limit}"),
+            format!("the routes of a namespace can have at most {limit}, and fewer if their rules are large"),
         )
     })?;
     for (listener, hostnames) in matching {
@@ -148,6 +151,14 @@ fn attach<'a>(
         listener.accepted_routes += usize::from(route.findings.rejection.is_none());
     }
     Ok(())
+}
+
+fn text_bytes(value: &Value) -> usize {
+    match value {
+        Value::Array(all) => all.iter().map(text_bytes).sum(),
+        Value::Object(all) => all.iter().map(|(key, value)| key.len() + text_bytes(value)).sum(),
+        other => other.as_str().map_or(0, str::len),
+    }
 }
 
 pub(crate) fn all_routes<'a>(objects: &Objects<'a>) -> impl Iterator<Item = (RouteKind, &'a Value)> {

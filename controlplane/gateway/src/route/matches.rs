@@ -6,7 +6,7 @@ use trierarch_api::json::{has, str_field};
 use crate::fields::{Problem, check, check_items, check_text, is_token, text_or};
 use crate::model::RouteKind;
 
-/// The proxy has the same three limits.
+/// None of these three limits may exceed the proxy's.
 const REGEXES_PER_NAMESPACE_MAX: usize = 1000;
 const SOURCE_BYTES_MAX: usize = 1024;
 const COMPILED_BYTES_MAX: usize = 64 << 10;

@@ -241,8 +241,8 @@ fn many_routes_share_their_lookups_and_a_namespace_has_limits() {
     world.lookups.set(0);
     let resolution = world.resolve();
     assert_eq!(world.lookups.get(), 4);
-    // The first 1,000 routes keep their regular expression, so they take 40 entries instead of 20.
+    // The first 1,000 routes keep their regular expression, so they take 40 entries instead of 20. Text adds one.
     let listeners = &resolution.gateways[0].listeners;
-    assert_eq!(listeners[0].attachments.len(), 5000 - 1000);
+    assert_eq!(listeners[0].attachments.len(), 1000 + (100_000 - 41_000) / 21);
     assert_eq!(resolution.routes[listeners[1].attachments[0].route].rules.len(), 2);
 }
