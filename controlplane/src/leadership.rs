@@ -16,6 +16,7 @@ use trierarch_apiserver::monitoring::components;
 use trierarch_apiserver::monitoring::live_objects::Registration;
 use trierarch_apiserver::{ApiServer, Local, User};
 use trierarch_controllers::autoscaler::Autoscalers;
+use trierarch_controllers::floating_addresses::FloatingAddresses;
 use trierarch_controllers::node_lifecycle::NodeLiveness;
 use trierarch_controllers::resources::CONFIG_MAPS;
 use trierarch_controllers::{Cluster, Controller, Manager};
@@ -242,6 +243,11 @@ async fn start(parts: &Parts, bundle: Option<&Bundle>, periods: ShortPeriods, te
         )
         .with_periods(periods),
     ));
+    let (store, cluster_settings) = (parts.store.clone(), parts.facts.clone());
+    controllers.push(Arc::new(FloatingAddresses::new(move || {
+        let reserved = masters::reserved(&store, &cluster_settings);
+        Box::new(move |address| reserved.address_reserved_for(address.into()).is_some())
+    })));
     controllers.push(Arc::new(TokenSecrets {
         server: Arc::clone(&parts.server),
         ca_pem: parts.controllers.root_ca_pem.clone(),

@@ -42,6 +42,7 @@ pub struct NodeContext {
     /// The node's `resolv.conf`.
     pub node_resolver: Arc<trierarch_network::resolv::ResolvFile>,
     pub(crate) pings: crate::node::pings::Pings,
+    pub(crate) floating: watch::Sender<crate::network::floating::Rules>,
 }
 
 impl NodeContext {

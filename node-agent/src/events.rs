@@ -107,7 +107,14 @@ impl Recorder {
         let _ignored = self.queue.try_send(Job::Forget(uid.to_owned()));
     }
 
-    fn record(&self, mut object: Value, namespace: String, warning: bool, reason: &str, mut message: String) {
+    pub(crate) fn record(
+        &self,
+        mut object: Value,
+        namespace: String,
+        warning: bool,
+        reason: &str,
+        mut message: String,
+    ) {
         message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
         if let Some(map) = object.as_object_mut() {
             map.retain(|_, v| !v.is_null());

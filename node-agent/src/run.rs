@@ -142,6 +142,7 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
                 watched: Watched::default(),
                 node_resolver: Arc::new(ResolvFile::new(&config.resolv_conf)),
                 pings: Pings::default(),
+                floating: watch::Sender::default(),
             },
             pod_operations_max(),
         ));
@@ -165,6 +166,7 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
                 Arc::clone(&context.node),
                 pods.clone(),
             )),
+            Task::spawn(announce_addresses(Arc::clone(&context))),
             Task::spawn(failover(Arc::clone(&context), pods.clone())),
             Task::spawn(storage::built_in::reconcile(Arc::clone(&context.storage))),
             Task::spawn(storage::csi::run(Arc::clone(&context.storage))),
@@ -181,6 +183,10 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
         ];
         Ok((start_kubelet(context, pods), tasks))
     })
+}
+
+async fn announce_addresses(context: Arc<Context>) {
+    crate::network::floating::announce(&context.node, context.shutdown.closed()).await;
 }
 
 /// Runs the agent's part of automatic failover. It needs no master, so an agent that restarts during an outage still

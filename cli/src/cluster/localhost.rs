@@ -1,6 +1,6 @@
 //! Forwards TCP ports on 127.0.0.1 to the nodes of a local cluster, for Ingresses, LoadBalancer Services and NodePorts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,8 +8,10 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::task::AbortOnDropHandle;
+use trierarch_api::address_range::{floating_address, is_ingress_service};
 use trierarch_api::ingress;
-use trierarch_api::json::items;
+use trierarch_api::json::{at, items};
+use trierarch_api::node_ports::Port;
 use trierarch_client::{Client, Reflector};
 
 use super::topology::Topology;
@@ -19,18 +21,25 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 const KUBECONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-/// The task that listens on each port.
-type Listeners = BTreeMap<u16, AbortOnDropHandle<()>>;
+/// The task that listens on each port, by the port and the floating address that it forwards to, if any.
+type Listeners = BTreeMap<(u16, Option<Ipv4Addr>), AbortOnDropHandle<()>>;
 
-/// Returns the ports that a Service or an Ingress exposes on the nodes.
-fn ports(object: &Value) -> Vec<u16> {
+/// Returns the ports that a Service or an Ingress exposes, each with its floating address unless it is on the nodes.
+fn ports(object: &Value) -> Vec<(u16, Option<Ipv4Addr>)> {
     if ingress::is_ours(object) {
-        return ingress::PORTS.into();
+        return ingress::PORTS.map(|port| (port, None)).into();
     }
-    let has_address = object["status"]["loadBalancer"]["ingress"][0].is_object();
+    let has_address = object["status"]["loadBalancer"]["ingress"][0].is_object() && !is_ingress_service(object);
+    let floating = floating_address(object);
     let tcp = items(&object["spec"], "ports").filter(|port| port["protocol"] == "TCP");
-    tcp.flat_map(|port| [port["nodePort"].as_u64(), port["port"].as_u64().filter(|_| has_address)])
-        .filter_map(|number| number?.try_into().ok())
+    // A Service must not take the place of the host's SSH server or API port while those are closed.
+    let own_port = |port: &Value| {
+        port["port"]
+            .as_u64()
+            .filter(|_| has_address && !Port::read(port).is_reserved())
+    };
+    tcp.flat_map(|port| [(port["nodePort"].as_u64(), None), (own_port(port), floating)])
+        .filter_map(|(number, address)| Some((number?.try_into().ok()?, address)))
         .collect()
 }
 
@@ -65,18 +74,32 @@ async fn update_listeners(topology: &Topology, client: Client, listeners: &mut L
         reflector.ready().await;
     }
     loop {
-        let wanted: BTreeSet<u16> = reflectors
+        let mut wanted: Vec<_> = reflectors
             .each_ref()
             .map(Reflector::objects)
             .iter()
             .flat_map(|all| all.values())
-            .flat_map(|object| ports(object))
+            .flat_map(|object| {
+                let created = at(object, "/metadata/creationTimestamp");
+                ports(object)
+                    .into_iter()
+                    .map(move |(port, floating)| (port, floating.map(|address| (created.to_owned(), address))))
+            })
             .collect();
-        listeners.retain(|port, _| wanted.contains(port));
-        for port in wanted {
+        // The nodes' own port comes first, and then the oldest Service with a floating address.
+        wanted.sort();
+        wanted.dedup_by_key(|(port, _)| *port);
+        let wanted = Vec::from_iter(
+            wanted
+                .into_iter()
+                .map(|(port, floating)| (port, floating.map(|(_, address)| address))),
+        );
+        listeners.retain(|key, _| wanted.binary_search(key).is_ok());
+        for (port, floating) in wanted {
+            let targets = floating.map_or_else(|| Arc::clone(&nodes), |address| [address].into());
             listeners
-                .entry(port)
-                .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(listen(port, Arc::clone(&nodes)))));
+                .entry((port, floating))
+                .or_insert_with(|| AbortOnDropHandle::new(tokio::spawn(listen(port, targets))));
         }
         tokio::select! {
             _ = services.changed() => {}

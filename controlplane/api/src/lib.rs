@@ -35,8 +35,8 @@ pub use admission::quota;
 pub use codec::decode::FieldValidation;
 pub use codec::{decode, protobuf};
 pub use contracts::{
-    attach, claims, departure, diagnostics, exposure, failover, fencing, image_lookup, ingress, node_ports, ping,
-    placement, pull_progress, service_cidr, users, volumes,
+    address_range, attach, claims, departure, diagnostics, exposure, failover, fencing, image_lookup, ingress,
+    node_ports, ping, placement, pull_progress, scale_to_zero, service_cidr, users, volumes,
 };
 pub use model::kind::{GroupResource, Kind, Registry, Scope, Subresource, Verb};
 pub use model::object::{Object, ObjectKey, Uid};

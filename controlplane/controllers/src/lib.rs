@@ -38,8 +38,10 @@ pub mod extension_objects;
 mod failover;
 #[cfg(any(test, feature = "fake"))]
 pub mod fake;
+pub mod floating_addresses;
 mod flow_control;
 pub mod garbage_collector;
+mod gateway;
 mod history;
 mod job;
 mod keys;
@@ -62,6 +64,7 @@ pub mod role_aggregation;
 pub mod root_ca;
 pub mod runner;
 mod scalable;
+mod scale_to_zero;
 pub mod service_account;
 mod service_cidr;
 mod service_pods;
@@ -143,6 +146,7 @@ pub fn all_with_liveness(
         Arc::new(attachments::Attachments::default()),
         Arc::new(volumes::Volumes),
         Arc::new(node_addresses::NodeAddresses::default()),
+        Arc::new(gateway::Gateways::new(clock::system())),
         Arc::new(policy_status::PolicyStatus(Arc::clone(&registry))),
         Arc::new(endpoints::EndpointsController),
         Arc::new(endpoint_slice::EndpointSliceController),

@@ -7,6 +7,7 @@
 
 mod database;
 mod disk;
+mod floating;
 mod lost_node;
 mod masters_away;
 #[path = "../applications/scenario.rs"]
@@ -25,8 +26,10 @@ use crate::scenario::Scenario;
 
 type Step = fn(&Scenario<'_>) -> Result<()>;
 
+/// This scenario runs only with `--long`, or when an argument selects it.
+const LONG_ONLY: &str = "a_floating_address_leaves_a_failed_node";
 /// Each scenario with its number of masters.
-const SCENARIOS: [(&str, &str, Step); 5] = [
+const SCENARIOS: [(&str, &str, Step); 6] = [
     (
         "workloads_survive_the_reboot_of_a_single_master",
         "1",
@@ -48,6 +51,7 @@ const SCENARIOS: [(&str, &str, Step); 5] = [
         "1",
         lost_node::cut_off_and_reset,
     ),
+    (LONG_ONLY, "1", floating::failover),
 ];
 const NODES: [&str; 3] = ["n1", "n2", "n3"];
 const STORE_MIB: u64 = 1024;
@@ -100,12 +104,13 @@ fn main() -> Result<ExitCode> {
         .skip(1)
         .find(|argument| !argument.starts_with('-'))
         .unwrap_or_default();
+    let is_short = filter.is_empty() && !std::env::args().any(|argument| argument == "--long");
     let mut steps = Steps::with_filter((), None);
     std::thread::scope(|scope| {
         let chosen = SCENARIOS
             .into_iter()
             .enumerate()
-            .filter(|(_, (name, ..))| name.contains(&filter));
+            .filter(|(_, (name, ..))| name.contains(&filter) && !(is_short && *name == LONG_ONLY));
         let running: Vec<_> = chosen
             .map(|(number, (name, masters, step))| {
                 (name, scope.spawn(move || run_scenario(number, masters, step, shop)))

@@ -13,10 +13,16 @@ use crate::{Cidr, PodNetworkError, apply, nft, plan, pod_rules, services};
 /// Returns the error of the first removal that fails.
 pub fn node(cluster_cidr: Cidr, cluster_dns: Ipv4Addr) -> Result<(), PodNetworkError> {
     remove_links_and_routes(cluster_cidr, cluster_dns).map_err(PodNetworkError::NodeLinks)?;
-    [pod_rules::TABLE, crate::policy::TABLE, services::text::TABLE]
-        .into_iter()
-        .try_for_each(nft::remove_table)
-        .map_err(PodNetworkError::Rules)
+    [
+        pod_rules::TABLE,
+        crate::policy::TABLE,
+        crate::hold::TABLE,
+        services::text::TABLE,
+        crate::unserved::TABLE,
+    ]
+    .into_iter()
+    .try_for_each(nft::remove_table)
+    .map_err(PodNetworkError::Rules)
 }
 
 fn remove_links_and_routes(cluster_cidr: Cidr, cluster_dns: Ipv4Addr) -> Result<(), NetlinkError> {

@@ -113,6 +113,12 @@ impl PermitRenewer {
     }
 }
 
+/// Returns whether one of a sample of the other nodes reports that it still reaches the masters.
+pub(crate) async fn has_peer_with_masters(config: &AgentConfig, nodes: &[Arc<Node>]) -> bool {
+    let responses = query_peers(config, candidates(nodes, &config.node_name), SUSPECTED).await;
+    responses.iter().any(|(_, is_lost)| !is_lost)
+}
+
 /// Returns the nodes to probe. The order is stable, differs from node to node, and does not follow the names, which
 /// often follow the racks.
 fn candidates(nodes: &[Arc<Node>], own_name: &str) -> Vec<Peer> {

@@ -17,6 +17,8 @@ pub(super) struct ClusterAddresses {
     pub(super) networks: [Cidr; 2],
     /// The TCP ports on which the nodes serve health checks.
     pub(super) health_ports: Vec<u16>,
+    /// The floating addresses, all ports of which belong to one Service.
+    pub(super) floating: BTreeSet<Ipv4Addr>,
 }
 
 /// Returns the internal addresses of the nodes.
@@ -81,6 +83,7 @@ pub(super) fn restrict_external_ips(snapshot: &mut ServiceSnapshot, cluster: &Cl
                     || (is_machine && node_ports.contains(&(port.protocol, number)))
             };
             !cluster_ips.contains(ip)
+                && !cluster.floating.contains(ip)
                 && !cluster.networks.iter().any(|network| network.contains(*ip))
                 && !service.ports.iter().any(is_taken)
         });
@@ -100,6 +103,7 @@ mod tests {
             nodes: [address("192.0.2.1")].into(),
             networks: ["10.244.0.0/16", "10.96.0.0/12"].map(|network| network.parse().unwrap()),
             health_ports: vec![30_001],
+            floating: [address("192.0.2.7")].into(),
         };
         let other = Service {
             cluster_ips: vec![address("203.0.113.1")],
@@ -120,6 +124,7 @@ mod tests {
             ("192.0.2.1", vec![30_000], false),
             ("192.0.2.1", vec![30_001], false),
             ("203.0.113.1", vec![8080], false),
+            ("192.0.2.7", vec![8080], false),
             ("192.0.2.2", vec![22], false),
             ("192.0.2.9", vec![22, 80, 443, 5432, 30_000], true),
             ("192.0.2.9", vec![6443], false),

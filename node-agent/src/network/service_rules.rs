@@ -36,6 +36,7 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
     });
     let (mut service_changes, mut slice_changes) = (context.services.changes(), slices.changes());
     let mut node_changes = context.nodes.changes();
+    let shared_addresses = || gateway::shared_addresses(&context.nodes.objects(), &config.node_name);
     loop {
         node_changes.mark_unchanged();
         service_changes.mark_unchanged();
@@ -55,7 +56,8 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
             zone: zone.as_deref(),
         };
         let mut rule_snapshot = routing::for_rules(&snapshot, &all_services, &all_slices, location);
-        let frontends = gateway::redirect_to_proxy(&mut rule_snapshot, &all_services, config.node_ip);
+        let shared = shared_addresses();
+        let frontends = gateway::redirect_to_proxy(&mut rule_snapshot, &all_services, config.node_ip, &shared);
         let checks = health::service_checks(&all_services, &rule_snapshot);
         floating::route_ingresses(&mut rule_snapshot, config.node_ip);
         let marked = Marked::read(&all_slices, config.node_ip);
@@ -101,7 +103,8 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
         let nodes_changed = async {
             loop {
                 let changed = node_changes.changed().await;
-                if changed.is_err() || has_external_ips || zone_of(&context) != zone {
+                let affects_gateways = !frontends.is_empty() && shared_addresses() != shared;
+                if changed.is_err() || has_external_ips || affects_gateways || zone_of(&context) != zone {
                     break changed;
                 }
             }

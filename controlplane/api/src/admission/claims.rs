@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
+use crate::contracts::address_range::awaits_address;
 use crate::contracts::claims::{self, Claims};
 use crate::contracts::exposure::{self, SOURCE_RANGES_ANNOTATION};
 use crate::contracts::ingress::{Assignment, HostClaims, HostOwners, INGRESSES, wildcard_of};
@@ -119,7 +120,7 @@ pub fn warnings(snapshot: &dyn Snapshot, kind: &Kind, object: &Value) -> Vec<Str
     let request = PortRequest::read(object, is_ingress);
     // Only a reserved port or a recorded claim can be a new conflict.
     let may_conflict = |(port, revision): (&Port, &u64)| port.is_reserved() || *revision > 0;
-    if request.ports.iter().any(may_conflict) {
+    if request.ports.iter().any(may_conflict) && (is_ingress || !awaits_address(object, snapshot)) {
         let others = other_requests(snapshot, kind, object);
         warnings.extend(PortHolders::new(others.iter().map(Arc::as_ref).chain([&request])).conflict(&request));
     }

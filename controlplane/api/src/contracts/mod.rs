@@ -1,5 +1,6 @@
 //! The annotations, protocols and rules on which masters, controllers, the scheduler and agents must agree.
 
+pub mod address_range;
 pub mod attach;
 pub mod claims;
 pub mod departure;
@@ -13,6 +14,7 @@ pub mod node_ports;
 pub mod ping;
 pub mod placement;
 pub mod pull_progress;
+pub mod scale_to_zero;
 pub mod service_cidr;
 pub mod users;
 pub mod volumes;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use super::{claims, ingress};
+use super::{address_range, claims, ingress};
 use crate::model::kind::GroupResource;
 use crate::model::object::Object;
 use crate::model::snapshot::Snapshot;
@@ -103,9 +103,13 @@ impl PortRequest {
             (Holder::Ingresses, ingress::is_ours(object), ports.into())
         } else {
             let name = [at(object, "/metadata/namespace"), at(object, "/metadata/name")].join("/");
+            let published = published_addresses(object);
+            let is_floating = address_range::is_ingress_service(object)
+                || (published.is_empty() && address_range::condition(object).is_some());
             let is_active = spec["type"] == "LoadBalancer"
                 && !has(spec, "loadBalancerClass")
-                && ["", assigned_addresses(object)].contains(&published_addresses(object).as_str());
+                && !is_floating
+                && ["", assigned_addresses(object)].contains(&published.as_str());
             (
                 Holder::Service(name),
                 is_active,

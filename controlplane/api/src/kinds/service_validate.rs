@@ -10,6 +10,7 @@ use super::networking::addresses::{
 use super::networking::{check_if_not_empty, check_if_present};
 use super::service::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
 use super::{container_validate, scheduling_validate, service, service_families};
+use crate::contracts::address_range::{self, AddressRange};
 use crate::contracts::exposure::{EXTERNAL_RULES_MAX, SOURCE_RANGES_ANNOTATION, source_ranges};
 use crate::values::json::{count, has, items, number, str_field, texts};
 use crate::values::names;
@@ -263,6 +264,14 @@ fn validate_traffic_policies(spec: &Value, path: &Path, problems: &mut Problems)
 /// Validates the annotation with source ranges, and the number of rules that the Service needs on each node. Earlier
 /// releases checked neither, so an update may keep what `old` has.
 pub(super) fn validate_exposure(new: &Value, old: &Value, problems: &mut Problems) {
+    if let Err(why) = AddressRange::read(new) {
+        problems.forbidden(
+            &Path::new("metadata")
+                .child("annotations")
+                .key(address_range::ANNOTATION),
+            why,
+        );
+    }
     let [annotation, old_annotation] = [new, old].map(|of| &of["metadata"]["annotations"][SOURCE_RANGES_ANNOTATION]);
     let [ranges, old_ranges] = [(new, annotation), (old, old_annotation)].map(|(service, annotation)| {
         let field = texts(&service["spec"], "loadBalancerSourceRanges");

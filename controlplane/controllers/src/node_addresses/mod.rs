@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use serde_json::{Value, json};
+use trierarch_api::address_range::{EXCLUDED_LABEL, awaits_address};
 use trierarch_api::ingress::{self, Assignment, HostClaims, INGRESSES, Refused};
 use trierarch_api::json::{items, str_field};
 use trierarch_api::node_ports::{ASSIGNED_CONDITION, PortRequest, assigned_addresses, published_addresses, requesters};
@@ -19,6 +20,7 @@ use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot};
 use self::verdicts::{Claimed, Verdicts};
 use crate::action::{Action, Plan, Report};
 use crate::endpoint_slice::SERVICE_NAME;
+use crate::floating_addresses::{ingress_address, ingress_key, range_key};
 use crate::pod_facts::is_ready;
 use crate::resources::{ENDPOINT_SLICES, NAMESPACES, NODES, SERVICES};
 use crate::runner::{Context, Controller};
@@ -36,11 +38,7 @@ fn address(node: &Object) -> Option<String> {
     let value = node.value();
     let internal = items(&value["status"], "addresses").find(|address| address["type"] == "InternalIP")?;
     let is_serving = is_ready(&value) || crate::node_lifecycle::is_in_blackout(&value);
-    (is_serving
-        && !node
-            .labels
-            .contains_key("node.kubernetes.io/exclude-from-external-load-balancers"))
-    .then(|| str_field(internal, "address").to_owned())
+    (is_serving && !node.labels.contains_key(EXCLUDED_LABEL)).then(|| str_field(internal, "address").to_owned())
 }
 
 /// Returns whether the nodes without a pod of this Service drop the traffic for its load balancer.
@@ -154,6 +152,9 @@ impl Controller for NodeAddresses {
                 self.0.lock().invalidate(change.revision);
                 keys.extend(rivals(&key, &Vec::from_iter(before.iter().chain(&after)), view));
             }
+            if key == range_key() || key == ingress_key() {
+                keys.extend(requester_keys(view));
+            }
             keys.push(key);
         }
     }
@@ -169,6 +170,9 @@ impl Controller for NodeAddresses {
         if !PortRequest::of(&object).is_active {
             return Plan::from(Vec::from_iter(missing_class(&object, context.view)));
         }
+        if key.resource == SERVICES && awaits_address(&object.value(), context.view) {
+            return Plan::nothing();
+        }
         let verdict = self.0.lock().get(&object, context.view);
         let (value, conflict) = (object.value(), verdict.port_conflict);
         let restrictions = if key.resource == INGRESSES {
@@ -179,7 +183,9 @@ impl Controller for NodeAddresses {
         let is_refused = restrictions
             .iter()
             .any(|restriction| restriction.refused == Refused::All);
-        let nodes = if conflict.is_some() || is_refused || verdict.is_denied_all_hosts {
+        let is_served = conflict.is_none() && !is_refused && !verdict.is_denied_all_hosts;
+        let floating = ingress_address(context.view).filter(|_| is_served && key.resource == INGRESSES);
+        let nodes = if !is_served || floating.is_some() {
             Vec::new()
         } else if is_local(&object) {
             nodes_with_endpoints(&object, context.view)
@@ -190,6 +196,7 @@ impl Controller for NodeAddresses {
             .iter()
             .filter_map(|node| address(node))
             .take(ADDRESSES_MAX)
+            .chain(floating.map(|address| address.to_string()))
             .collect();
         let mut plan =
             Plan::from(Vec::from_iter(conflict.map(|message| {

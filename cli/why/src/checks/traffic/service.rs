@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use trierarch_api::LabelSelector;
+use trierarch_api::address_range;
 use trierarch_api::json::{items, members, or, str_field};
 
 use super::policy;
@@ -280,6 +281,22 @@ fn no_address(view: &View<'_>, service: &Item) -> Option<Finding> {
         return None;
     }
     view.in_progress(service, "it has no external address yet");
+    let mut conditions = items(service.status(), "conditions");
+    if let Some(refusal) = conditions.find(|one| one["type"] == address_range::CONDITION && one["status"] == "False") {
+        let fix = Fix::new(
+            "Request a free address, delete another LoadBalancer Service, or extend the range.",
+            view.kubectl(
+                address_range::NAMESPACE,
+                &["edit", "service", address_range::RANGE_SERVICE],
+            ),
+        );
+        let finding = Finding::new(
+            Cause::LoadBalancerPending,
+            service.reference(),
+            "it gets no floating address",
+        );
+        return Some(finding.because(str_field(refusal, "message")).fixed_by(fix));
+    }
     let message = view.events(service, "SyncLoadBalancerFailed").next()?.message;
     let taken: u64 = text::between(message, "port ", " ")?
         .split('/')

@@ -1,0 +1,212 @@
+//! Gives each LoadBalancer Service an address from the cluster's [range](trierarch_api::address_range), and maintains
+//! the Service that holds the address of Ingresses. The nodes decide among themselves which one announces an address.
+
+mod allocation;
+#[cfg(test)]
+mod tests;
+
+use std::collections::HashSet;
+use std::net::Ipv4Addr;
+
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use trierarch_api::address_range::{self, AddressRange, CONDITION, INGRESS_SERVICE, NAMESPACE, RANGE_SERVICE};
+use trierarch_api::ingress::{self, INGRESSES};
+use trierarch_api::json::{items, str_field};
+use trierarch_api::node_ports::{ASSIGNED_CONDITION, PortRequest};
+use trierarch_api::snapshot::Change;
+use trierarch_api::{Object, ObjectKey, Snapshot};
+
+use self::allocation::{Allocation, Outcome, Request, allocate};
+use crate::action::{Action, Plan, Report, StatusWrite};
+use crate::resources::{ENDPOINT_SLICES, NODES, SERVICES};
+use crate::runner::{Context, Controller};
+use crate::{conditions, keys};
+
+/// Returns whether an address is reserved for the masters, the API, pods or cluster IPs.
+pub type IsReserved = Box<dyn Fn(Ipv4Addr) -> bool>;
+
+/// The controller. Its keys are Services.
+pub struct FloatingAddresses {
+    reserved: Box<dyn Fn() -> IsReserved + Send + Sync>,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The revision of the last known change of the allocation's inputs.
+    changed_at: u64,
+    decided_at: u64,
+    allocation: Allocation,
+}
+
+pub(crate) fn range_key() -> ObjectKey {
+    ObjectKey::new(SERVICES, NAMESPACE, RANGE_SERVICE)
+}
+
+pub(crate) fn ingress_key() -> ObjectKey {
+    ObjectKey::new(SERVICES, NAMESPACE, INGRESS_SERVICE)
+}
+
+/// Returns the floating address of the Ingresses, if they have one.
+pub(crate) fn ingress_address(view: &dyn Snapshot) -> Option<Ipv4Addr> {
+    address_range::floating_address(&view.get(&SERVICES, NAMESPACE, INGRESS_SERVICE)?.value())
+}
+
+fn node_addresses(node: &Object) -> Vec<Ipv4Addr> {
+    let value = node.value();
+    Vec::from_iter(items(&value["status"], "addresses").filter_map(|entry| str_field(entry, "address").parse().ok()))
+}
+
+fn create_ingress_service() -> Action {
+    let ports = ingress::PORTS.map(|port| json!({"name": format!("tcp-{port}"), "port": port}));
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": {"namespace": NAMESPACE, "name": INGRESS_SERVICE},
+        "spec": {"type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": ports},
+    });
+    Action::create(SERVICES, NAMESPACE, service)
+}
+
+/// Returns the write that publishes an outcome or, without one, removes what this controller has published.
+fn publish(service: &Object, outcome: Option<&Outcome>, now: jiff::Timestamp) -> Option<StatusWrite> {
+    let value = service.value();
+    if outcome.is_none() {
+        address_range::condition(&value)?;
+    }
+    let obsolete = outcome.map_or(CONDITION, |_| ASSIGNED_CONDITION);
+    let kept = items(&value["status"], "conditions").filter(|condition| condition["type"] != obsolete);
+    let mut status = json!({"conditions": Value::from_iter(kept.cloned())});
+    if address_range::floating_address(&value).is_some() {
+        status["loadBalancer"] = json!({});
+    }
+    if let Some(Ok(address)) = outcome {
+        status["loadBalancer"] = json!({"ingress": [{"ip": address, "ipMode": "VIP"}]});
+        conditions::set(&mut status, CONDITION, true, ("Allocated", &address.to_string()), now);
+    } else if let Some(Err(why)) = outcome {
+        conditions::set(&mut status, CONDITION, false, ("AllocationFailed", why), now);
+    }
+    StatusWrite::with(service, status)
+}
+
+impl FloatingAddresses {
+    /// Creates the controller. It calls `reserved` before each allocation.
+    pub fn new(reserved: impl Fn() -> IsReserved + Send + Sync + 'static) -> Self {
+        Self {
+            reserved: Box::new(reserved),
+            state: Mutex::default(),
+        }
+    }
+
+    fn outcome(&self, service: &Object, range: &AddressRange, view: &dyn Snapshot) -> Option<Outcome> {
+        let request = Some(Request::of(service)).filter(|request| request.is_ours && !range.is_empty())?;
+        let mut state = self.state.lock();
+        // The view may already show a change of the Service that has not been announced yet.
+        let is_known = (state.allocation.get(&service.uid)).is_some_and(|(known, _)| *known == request);
+        if state.decided_at < state.changed_at || !is_known {
+            let nodes: HashSet<_> = view
+                .list(&NODES, None)
+                .iter()
+                .flat_map(|node| node_addresses(node))
+                .collect();
+            let reserved = (self.reserved)();
+            let is_reserved = |address| nodes.contains(&address) || reserved(address);
+            state.allocation = allocate(range, &is_reserved, &view.list(&SERVICES, None), &state.allocation);
+            state.decided_at = view.revision();
+        }
+        Some(state.allocation.get(&service.uid)?.1.clone())
+    }
+
+    fn service_changed(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+        let [before, after] = [&change.old, &change.new].map(|one| one.as_deref().map(Request::of).unwrap_or_default());
+        let mut state = self.state.lock();
+        if before != after {
+            state.changed_at = state.changed_at.max(change.revision);
+        }
+        let Some(old) = change.old.as_ref().filter(|_| before != after) else {
+            return;
+        };
+        let was_waiting = matches!(state.allocation.get(&old.uid), Some((known, Err(_))) if *known == before);
+        if change.new.is_none() {
+            state.allocation.remove(&old.uid);
+        }
+        drop(state);
+        // The Service may have released an address that another one waits for.
+        if !was_waiting || !before.published.is_empty() {
+            let services = view.list(&SERVICES, None);
+            let waiting = services.iter().filter(|service| Request::of(service).is_waiting());
+            keys.extend(waiting.map(|service| service.key()));
+        }
+    }
+}
+
+impl Controller for FloatingAddresses {
+    fn name(&self) -> &'static str {
+        "floating-address-controller"
+    }
+
+    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+        let mut state = self.state.lock();
+        state.changed_at = state.changed_at.max(view.revision());
+        let services = view.list(&SERVICES, None);
+        let relevant = services.iter().filter(|service| Request::of(service).is_relevant());
+        relevant.map(|service| service.key()).chain([ingress_key()]).collect()
+    }
+
+    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+        let (old, new) = (change.old.as_deref(), change.new.as_deref());
+        let has_range = || !AddressRange::of(view).is_empty();
+        let lists_masters = |slice: &Object| slice.namespace == "default" && slice.name == "kubernetes";
+        if let Some(key) = keys::changed(change, &SERVICES) {
+            if key == range_key() {
+                keys.extend(self.all(view));
+            } else if has_range() {
+                self.service_changed(change, view, keys);
+            }
+            keys.push(key);
+        } else if change.resource == INGRESSES && has_range() {
+            keys.push(ingress_key());
+        } else if (change.resource == NODES && has_range() && old.map(node_addresses) != new.map(node_addresses))
+            || (change.resource == ENDPOINT_SLICES && new.is_some_and(lists_masters) && has_range())
+        {
+            keys.extend(self.all(view));
+        }
+    }
+
+    fn remembered(&self) -> usize {
+        self.state.lock().allocation.len()
+    }
+
+    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+        let (view, range) = (context.view, AddressRange::of(context.view));
+        if range.is_empty() {
+            self.state.lock().allocation = Allocation::new();
+        }
+        let has_ingresses = || {
+            view.list(&INGRESSES, None)
+                .iter()
+                .any(|one| PortRequest::of(one).is_active)
+        };
+        // The Service of the Ingresses outlives them, so that their address never changes.
+        let service = match context.get(key) {
+            None if *key == ingress_key() && !range.is_empty() && has_ingresses() => {
+                return create_ingress_service().into();
+            }
+            Some(service) if *key == ingress_key() && range.is_empty() => return Action::delete(&service).into(),
+            Some(service) if Request::of(&service).is_relevant() => service,
+            _ => return Plan::nothing(),
+        };
+        let (outcome, request) = (self.outcome(&service, &range, view), Request::of(&service));
+        // A Service from before the range stays reachable at the nodes' addresses until it gets its own.
+        let is_on_nodes = request.is_waiting() && !request.published.is_empty();
+        let published = outcome.as_ref().filter(|outcome| outcome.is_ok() || !is_on_nodes);
+        let mut plan = Plan {
+            status: publish(&service, published, context.now),
+            ..Plan::nothing()
+        };
+        if let Some(Err(why)) = outcome.filter(|_| plan.status.is_some() || is_on_nodes) {
+            plan.actions
+                .push(Action::Record(Report::warning(&service, "AllocationFailed", why)));
+        }
+        plan
+    }
+}

@@ -1,0 +1,142 @@
+//! Tests of the range's format, and of which Service gets which address.
+
+use trierarch_api::node_ports::published_addresses;
+
+use super::*;
+use crate::node_addresses::NodeAddresses;
+use crate::world::World;
+
+fn controller() -> FloatingAddresses {
+    FloatingAddresses::new(|| Box::new(|address| address == Ipv4Addr::new(10, 0, 0, 2)))
+}
+
+/// Returns a cluster with a node at 10.0.0.1 and a master at 10.0.0.2.
+fn world(range: &str) -> World {
+    let world = World::new(controller());
+    let addresses = json!([{"type": "InternalIP", "address": "10.0.0.1"}]);
+    let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
+    world.put("v1 Node n1", json!({"status": status}));
+    world.cluster.add(range.parse::<AddressRange>().unwrap().to_service());
+    world
+}
+
+fn set_range(world: &World, range: &str) {
+    world.edit(&range_key(), range.parse::<AddressRange>().unwrap().to_service());
+}
+
+fn add(world: &World, name: &str, port: u16) -> ObjectKey {
+    let service = json!({
+        "apiVersion": "v1", "kind": "Service", "metadata": {"namespace": "default", "name": name},
+        "spec": {"type": "LoadBalancer", "ports": [{"port": port}]},
+    });
+    world.cluster.add(service).key()
+}
+
+/// Runs both controllers that assign addresses, and returns the last byte of each object's address.
+fn addresses<const N: usize>(world: &World, keys: [&ObjectKey; N]) -> [String; N] {
+    world.settle();
+    World::with_cluster(world.cluster.clone(), NodeAddresses::default()).settle();
+    keys.map(|key| published_addresses(&world.object(key).value()).replace("10.0.0.", ""))
+}
+
+#[test]
+fn a_range_is_normalized_or_refused_with_a_reason() {
+    for (text, expected) in [
+        ("none", "none"),
+        ("10.0.0.9, 10.0.0.4/30,10.0.0.5-10.0.0.8", "10.0.0.4-10.0.0.9"),
+        ("10.0.0.0/23", "10.0.0.1-10.0.0.254,10.0.1.1-10.0.1.254"),
+        ("10.0.0.9-10.0.0.1", "ascending"),
+        ("10.0.0.200/24", "first address"),
+        ("10.0.0.0/33", "not an IPv4 range"),
+        ("", "not an IPv4 range"),
+        ("0.0.0.0/0", "more than 1024"),
+        ("127.0.0.1", "loopback"),
+        ("10.0.0.255", "empty"),
+    ] {
+        let found = text
+            .parse()
+            .map_or_else(|why| why, |range: AddressRange| range.to_string());
+        assert!(found.contains(expected), "{text}: {found}");
+    }
+}
+
+#[test]
+fn addresses_survive_a_new_leader_and_pass_to_a_waiting_service() {
+    let first = world("10.0.0.1-10.0.0.4");
+    let [a, b, c, d] = ["a", "b", "c", "d"].map(|name| add(&first, name, 22));
+    assert_eq!(addresses(&first, [&a, &b, &c, &d]), ["3", "4", "", ""]);
+    let events = first.take_events();
+    assert!(
+        events.contains("AllocationFailed: all") && !events.contains("port 22"),
+        "{events}"
+    );
+    let world = World::with_cluster(first.cluster.clone(), controller());
+    world.remove(&a);
+    assert_eq!(addresses(&world, [&b, &c, &d]), ["4", "3", ""]);
+    world.edit(
+        &b,
+        json!({"spec": {"type": "ClusterIP"}, "status": {"loadBalancer": null}}),
+    );
+    assert_eq!(addresses(&world, [&b, &c, &d]), ["", "3", "4"]);
+    assert_eq!(address_range::condition(&world.object(&b).value()), None);
+}
+
+#[test]
+fn an_address_whose_write_is_in_flight_is_not_given_again() {
+    let world = world("10.0.0.3-10.0.0.4");
+    let plans = ["z", "a"].map(|name| world.decide(&add(&world, name, 80)));
+    let written = plans.map(|plan| published_addresses(&plan.status.unwrap().object));
+    assert_eq!(written, ["10.0.0.3", "10.0.0.4"]);
+}
+
+#[test]
+fn a_fixed_address_is_granted_only_if_it_is_free() {
+    let world = world("10.0.0.0/28");
+    let [a, b, foreign] = ["a", "b", "c"].map(|name| add(&world, name, 80));
+    world.edit(
+        &foreign,
+        json!({"status": {"loadBalancer": {"ingress": [{"ip": "10.0.0.3"}]}}}),
+    );
+    world.edit(&b, json!({"spec": {"loadBalancerIP": "10.0.0.8"}}));
+    for (wanted, address, event) in [
+        ("", "8", ""),
+        ("fd00::1, 10.0.0.9", "9", ""),
+        ("10.0.0.1", "", "belongs to a node"),
+        ("10.0.0.2", "", "a master"),
+        ("10.0.0.3", "", "another Service"),
+        ("10.0.0.4", "", "another Service"),
+        ("10.0.0.99", "", "outside"),
+        ("web", "", "exactly one"),
+    ] {
+        world.edit(
+            &b,
+            json!({"metadata": {"annotations": {"metallb.io/loadBalancerIPs": wanted}}}),
+        );
+        assert_eq!(addresses(&world, [&a, &b, &foreign]), ["4", address, "3"]);
+        assert!(world.take_events().contains(event), "{wanted}");
+    }
+    let classed = add(&world, "d", 80);
+    world.edit(&classed, json!({"spec": {"loadBalancerClass": "example.org/other"}}));
+    assert_eq!(addresses(&world, [&classed]), [""]);
+}
+
+#[test]
+fn services_and_ingresses_follow_changes_of_the_range() {
+    let world = world("none");
+    let (a, b) = (add(&world, "a", 81), add(&world, "b", 82));
+    let site = world.put(
+        "networking.k8s.io/v1 Ingress site",
+        json!({"spec": {"ingressClassName": ingress::CLASS}}),
+    );
+    for (range, expected) in [
+        ("none", ["1", "1", "1"]),
+        ("10.0.0.5", ["5", "1", "1"]),
+        ("10.0.0.3-10.0.0.5", ["5", "3", "4"]),
+        ("10.0.0.4-10.0.0.6", ["5", "6", "4"]),
+        ("none", ["1", "1", "1"]),
+    ] {
+        set_range(&world, range);
+        assert_eq!(addresses(&world, [&a, &b, &site]), expected, "{range}");
+    }
+    assert!(!world.names(&SERVICES).contains(INGRESS_SERVICE));
+}

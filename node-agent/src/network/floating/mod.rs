@@ -1,0 +1,167 @@
+//! Passes the floating addresses that this node can serve to the ARP engine, and records which ones it announces.
+
+mod plan;
+
+use std::net::Ipv4Addr;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::json;
+use tokio::sync::watch;
+use trierarch_api::address_range::EXCLUDED_LABEL;
+use trierarch_network::floating::{Config, Floating, Status};
+use trierarch_network::unserved;
+
+use self::plan::{Fitness, Owners};
+pub(super) use self::plan::{owners, route_ingresses};
+use crate::context::NodeContext;
+use crate::task;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The number of consecutive failed checks after which the node gives way. Nodes notice the loss and the return of the
+/// masters at slightly different times, which must not move an address.
+const FAILURES_MAX: u32 = 3;
+/// A file that exists while the kernel may have the table of [`unserved`]. Without it, `nft` need not be run.
+const MARKER: &str = "has-floating-addresses";
+
+/// The outcome of the updates of the Service rules.
+#[derive(Clone, Default, PartialEq, Eq)]
+pub(crate) struct Rules {
+    /// The floating addresses in the rules, or `None` before the first successful update.
+    owners: Option<Owners>,
+    failures: u32,
+}
+
+/// Reports an update of the Service rules, with their floating addresses if it succeeded.
+pub(super) fn rules_updated(context: &NodeContext, owners: Option<Owners>) {
+    context.floating.send_if_modified(|rules| {
+        let new = Rules {
+            failures: if owners.is_some() {
+                0
+            } else {
+                FAILURES_MAX.min(rules.failures + 1)
+            },
+            owners: owners.or_else(|| rules.owners.clone()),
+        };
+        std::mem::replace(rules, new) != *rules
+    });
+}
+
+/// Competes for addresses until `shutdown` completes, and then hands them over.
+pub(crate) async fn announce(context: &Arc<NodeContext>, shutdown: impl Future<Output = ()>) {
+    let engine = Floating::new(Config {
+        group: "services".to_owned(),
+        assign: false,
+        state_file: Some(context.config.data_dir.join("floating.json")),
+    });
+    let is_isolated = watch::Sender::new(false);
+    tokio::select! {
+        () = shutdown => {}
+        () = detect_isolation(context, &is_isolated) => {}
+        () = compete(context, &engine, is_isolated.subscribe()) => {}
+    }
+    let _another_node_takes_over_anyway = task::spawn_blocking(move || engine.withdraw()).await;
+}
+
+async fn compete(context: &NodeContext, engine: &Floating, mut is_isolated: watch::Receiver<bool>) {
+    let (config, marker) = (&context.config, context.config.data_dir.join(MARKER));
+    let mut rejected = (!marker.exists()).then(Vec::new);
+    // The previous agent's rules keep working, also while no master is reachable.
+    if rejected.is_none() && task::spawn_blocking(unserved::is_loaded).await.unwrap_or(false) {
+        engine.resume();
+    }
+    let (mut rules, mut nodes, mut status) = (context.floating.subscribe(), context.nodes.changes(), engine.status());
+    let _the_senders_outlive_this = context.network.clone().wait_for(Option::is_some).await.is_ok()
+        && rules.wait_for(|rules| rules.owners.is_some()).await.is_ok();
+    let mut reported = Status::default();
+    loop {
+        let Rules { owners, failures } = rules.borrow_and_update().clone();
+        let owners = owners.unwrap_or_default();
+        let addresses = Vec::from_iter(owners.keys().copied());
+        if rejected.as_ref() != Some(&addresses) {
+            rejected = reject_unserved(addresses, marker.clone()).await;
+        }
+        let node = context.nodes.get("", &config.node_name);
+        let fitness = if node.is_none_or(|node| node.metadata.labels.iter().any(|all| all.contains_key(EXCLUDED_LABEL)))
+        {
+            Fitness::Unfit
+        } else if failures >= FAILURES_MAX || *is_isolated.borrow() {
+            Fitness::LastResort
+        } else {
+            Fitness::Fit
+        };
+        let peers = super::exposure::node_addresses(&context.nodes.objects());
+        engine.set(plan::candidates(&owners, &peers, config.node_ip, fitness));
+        let current = status.borrow_and_update().clone();
+        record_events(context, &owners, &reported, &current);
+        reported = current;
+        tokio::select! {
+            _ = rules.changed() => {}
+            Ok(()) = status.changed() => {}
+            Ok(()) = is_isolated.changed() => {}
+            Ok(()) = nodes.changed(), if !owners.is_empty() => {}
+            () = tokio::time::sleep(CHECK_INTERVAL), if rejected.is_none() => {}
+        }
+    }
+}
+
+/// Loads the table for `addresses`, and returns them if that succeeded.
+async fn reject_unserved(addresses: Vec<Ipv4Addr>, marker: PathBuf) -> Option<Vec<Ipv4Addr>> {
+    let load = move || -> std::io::Result<_> {
+        // A full disk must not keep the table from loading.
+        let marked = std::fs::write(&marker, "");
+        unserved::reject(&addresses).map_err(std::io::Error::other)?;
+        marked?;
+        if addresses.is_empty() {
+            std::fs::remove_file(marker)?;
+        }
+        Ok(addresses)
+    };
+    let loaded = task::spawn_blocking(load).await.ok()?;
+    loaded
+        .inspect_err(|error| tracing::warn!(%error, "Could not close the unused ports of floating addresses"))
+        .ok()
+}
+
+/// Publishes whether this node has lost the masters while another node has not. Its endpoints are then out of date.
+async fn detect_isolation(context: &NodeContext, is_isolated: &watch::Sender<bool>) {
+    let (mut rules, mut failures) = (context.floating.subscribe(), 0);
+    let is_in_use = |rules: &Rules| rules.owners.iter().any(|owners| !owners.is_empty());
+    while rules.wait_for(is_in_use).await.is_ok() {
+        tokio::time::sleep(CHECK_INTERVAL).await;
+        let nodes = || Vec::from_iter(context.nodes.objects().values().cloned());
+        let is_alone = context.pings.are_masters_lost()
+            && crate::fence::permit::has_peer_with_masters(&context.config, &nodes()).await;
+        failures = if is_alone { FAILURES_MAX.min(failures + 1) } else { 0 };
+        is_isolated.send_if_modified(|old| std::mem::replace(old, failures == FAILURES_MAX) != *old);
+    }
+}
+
+fn record_events(context: &NodeContext, owners: &Owners, old: &Status, new: &Status) {
+    let node = &context.config.node_name;
+    for (address, owner) in owners {
+        let record = |is_warning, reason, message| {
+            let (namespace, name) = (&owner.service.namespace, &owner.service.name);
+            let about =
+                json!({"apiVersion": "v1", "kind": "Service", "namespace": namespace, "name": name, "uid": owner.uid});
+            context
+                .events
+                .record(about, namespace.clone(), is_warning, reason, message);
+        };
+        if new.held.contains(address) && !old.held.contains(address) {
+            record(false, "Announcing", format!("node {node} announces {address}"));
+        }
+        if let Some(problem) = new
+            .problems
+            .get(address)
+            .filter(|one| old.problems.get(address) != Some(one))
+        {
+            record(
+                true,
+                "AnnouncementFailed",
+                format!("node {node} cannot announce {address}: {problem}"),
+            );
+        }
+    }
+}
