@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::fmt::Write as _;
 
+use http::Uri;
 use regex::bytes::Captures;
 
 /// The limit of the `http` crate for a URI.
@@ -60,6 +61,31 @@ pub(crate) fn is_acceptable(path: &str) -> bool {
     path.starts_with('/') && !decoded.contains(&0) && parts.all(|part| part != b"..")
 }
 
+/// Resolves the `..` segments of a request's path, and returns whether the result is acceptable. Routes, filters and
+/// the backend all get the resolved path, so they cannot disagree about it.
+pub(crate) fn resolve(uri: &mut Uri) -> bool {
+    is_acceptable(uri.path()) || without_parent_segments(uri).map(|resolved| *uri = resolved).is_some()
+}
+
+fn without_parent_segments(uri: &Uri) -> Option<Uri> {
+    let (mut segments, mut is_directory) = (Vec::new(), false);
+    for segment in uri.path().strip_prefix('/')?.split('/') {
+        let decoded = decode(segment, b"");
+        is_directory = matches!(&*decoded, b"" | b"." | b"..");
+        if &*decoded == b".." {
+            segments.pop()?;
+        } else if !is_directory {
+            segments.push(segment);
+        }
+    }
+    segments.extend(is_directory.then_some(""));
+    let mut target = Some(format!("/{}", segments.join("/"))).filter(|path| is_acceptable(path))?;
+    target.extend(uri.query().into_iter().flat_map(|query| ["?", query]));
+    let mut parts = uri.clone().into_parts();
+    parts.path_and_query = Some(target.try_into().ok()?);
+    Uri::from_parts(parts).ok()
+}
+
 /// Returns the new path and query, or `None` if the result is not acceptable. As in nginx, the request's query follows
 /// that of the template, unless the template ends in `?`.
 pub(crate) fn rewrite(template: &str, groups: Option<&Captures<'_>>, query: Option<&str>) -> Option<String> {
@@ -108,6 +134,25 @@ mod tests {
     fn paths_that_might_leave_their_route_are_not_acceptable() {
         let refused = ["/a/../b", "/a/%2E%2e%2fb", "/a/..;/b", "/a\\..", "/a%00", "*"];
         assert!(!refused.into_iter().any(is_acceptable) && is_acceptable("/a..b/%20%"));
+    }
+
+    #[test]
+    fn parent_segments_are_resolved_only_between_slashes() {
+        let resolved = |target: &str| {
+            let mut uri = target.parse().unwrap();
+            resolve(&mut uri).then(|| uri.to_string())
+        };
+        for (target, expected) in [
+            ("//a/./b?/../", "//a/./b?/../"),
+            ("/a//./%2E./b%2Fc?/../", "/b%2Fc?/../"),
+            ("https://h/a/b/..", "https://h/a/"),
+            ("/a/..", "/"),
+        ] {
+            assert_eq!(resolved(target).as_deref(), Some(expected));
+        }
+        for target in ["/a/../..", "/a/..%2fb", "/a/../b/..;/c", "/a\\..", "/a/../%00", "*"] {
+            assert_eq!(resolved(target), None, "{target}");
+        }
     }
 
     #[test]
