@@ -62,11 +62,8 @@ fn source_ranges_and_limits(scenario: &Scenario<'_>) -> Result<()> {
     ingress(scenario, "limited", "limit-rpm=1")?;
     expect("limited.n.test", "welcome")?;
     expect("limited.n.test/?[1-6]", "exceeded the rate limit")?;
-    ingress(
-        scenario,
-        "inside",
-        "allowlist-source-range=10.0.0.0/8 proxy-body-size=4",
-    )?;
+    let annotations = "allowlist-source-range=10.0.0.0/8 proxy-body-size=4";
+    ingress(scenario, "inside", annotations)?;
     expect("inside.n.test", "welcome")?;
     expect_refusal("-d 12345 inside.n.test", "HTTP/1.1 413")?;
     let after_update = curl("limited.n.test/?[1-3]")?;
@@ -113,15 +110,16 @@ fn client_certificates(scenario: &Scenario<'_>) -> Result<()> {
     std::fs::write(&file, client.signed_by(&key, &ca)?.pem() + &key.serialize_pem())?;
     let as_ann = format!("--cert {} https://mutual.n.test", file.path().display());
 
-    ingress(
-        scenario,
-        "mutual",
-        &format!("auth-tls-secret={}/ca", scenario.namespace),
-    )?;
+    let annotation = format!("auth-tls-secret={}/ca", scenario.namespace);
+    ingress(scenario, "mutual", &annotation)?;
     expect_refusal(&as_ann, "is not trusted")?;
     scenario.create("v1 Secret ca", json!({"stringData": {"ca.crt": ca.pem()}}))?;
     expect(&as_ann, "HTTP_SSL_CLIENT_SUBJECT_DN=CN=ann")?;
     expect_refusal("https://mutual.n.test", "a client certificate is required")?;
+    scenario.run("create ingress sibling --rule mutual.n.test/cgi-bin*=web:8080")?;
+    expect_refusal("mutual.n.test/cgi-bin/index.cgi", "308 Permanent Redirect")?;
+    expect_refusal("https://mutual.n.test/cgi-bin/index.cgi", "certificate is required")?;
+    expect(&format!("{as_ann}/cgi-bin/index.cgi"), "SUBJECT_DN=CN=ann")?;
     expect_refusal("-H host:mutual.n.test https://secure.n.test", "421 Misdirected")?;
     expect_refusal("mutual.n.test", "403 Forbidden")
 }

@@ -23,4 +23,5 @@ mod tests;
 pub(crate) use builder::Builder;
 pub(crate) use chain::{Admitted, Filters};
 pub(crate) use peer::PeerCertificates;
+pub(crate) use redirect::ACME_CHALLENGES;
 pub(crate) use request::Facts;

@@ -9,7 +9,7 @@ use super::request::{Facts, Verdict, expand, response};
 use crate::options::RouteOptions;
 
 /// A certificate authority fetches these paths before the host has a certificate (`Spec:` RFC 8555, 8.3).
-const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
+pub(crate) const ACME_CHALLENGES: &str = "/.well-known/acme-challenge/";
 
 /// Returns a redirect to a location that may contain variables.
 pub(super) fn to(status: u16, template: &str, head: &Parts, facts: &Facts<'_>) -> Box<Response<Bytes>> {

@@ -6,9 +6,10 @@
 use serde_json::{Value, json};
 
 use super::restrictions::{Refused, unenforced};
+use super::settings::PREFIX;
 use super::{SHARE_ANNOTATION, Settings};
 use crate::contracts::claims;
-use crate::values::json::{at, count, items_mut, members};
+use crate::values::json::{at, count, items_mut, members, str_field};
 
 /// [`Refused::PlainHttp`] in an [`outline`].
 const PLAIN_HTTP: &str = "PlainHttp";
@@ -33,6 +34,12 @@ impl<'a> Served<'a> {
             refused: refused_by_outline(chosen),
             settings,
         }
+    }
+
+    /// Returns whether an [`outline`] is refused although it requires client certificates for its hosts. The other
+    /// Ingresses of those hosts rely on that requirement.
+    pub fn closes_hosts(outline: &Value) -> bool {
+        outline["closesHosts"] == true
     }
 }
 
@@ -72,12 +79,25 @@ pub fn outline(ingress: &Value) -> Value {
             outline["configured"]["refused"] = PLAIN_HTTP.into();
         }
     }
+    if refused == Some(Refused::All) && requires_certificates(ingress) {
+        outline["closesHosts"] = true.into();
+    }
     for name in [claims::ANNOTATION, SHARE_ANNOTATION] {
         if let Some(value) = ingress["metadata"]["annotations"].get(name) {
             outline["metadata"]["annotations"][name] = value.clone();
         }
     }
     outline
+}
+
+/// Returns whether ingress-nginx would refuse a client without a certificate.
+fn requires_certificates(ingress: &Value) -> bool {
+    let value = |name| str_field(&ingress["metadata"]["annotations"], &format!("{PREFIX}auth-tls-{name}"));
+    let is_optional = matches!(value("verify-client"), "optional" | "optional_no_ca") && value("match-cn").is_empty();
+    !value("secret").is_empty()
+        && value("verify-client") != "off"
+        && !is_optional
+        && !Settings::read(ingress).is_on("canary")
 }
 
 /// Returns which requests an [`outline`] refuses without its settings. A value from a newer release refuses all.
