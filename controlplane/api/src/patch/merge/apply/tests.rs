@@ -231,6 +231,15 @@ fn invalid_configurations_are_rejected_with_upstream_messages() {
 }
 
 #[test]
+fn a_definition_may_repeat_a_rule_in_the_schema_of_list_items() {
+    let (version, kind) = ("apiextensions.k8s.io/v1", "CustomResourceDefinition");
+    let schema = json!({"items": {"x-kubernetes-validations": [{"rule": "true"}, {"rule": "true"}]}});
+    let config = json!({"apiVersion": version, "kind": kind, "metadata": {"name": "a"},
+        "spec": {"versions": [{"name": "v1", "schema": {"openAPIV3Schema": schema}}]}});
+    apply(&builtin_kind(version, kind), None, &config, &writer("one"), false).unwrap();
+}
+
+#[test]
 fn existing_fields_belong_to_before_first_apply() {
     let kind = builtin_kind("v1", "ConfigMap");
     let live =

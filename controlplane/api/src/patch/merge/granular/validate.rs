@@ -107,7 +107,12 @@ fn validate_value(kind: &Type, field: Option<&Field>, value: &Value, path: &Lazy
     }
     match kind.base() {
         Type::Any => {}
-        Type::Struct(reference) if reference.schema().accepts_alternative(value) => {}
+        // These unions have no schema in Kubernetes, and published CRDs have duplicate validation rules inside them.
+        Type::Struct(reference)
+            if reference
+                .schema()
+                .name
+                .starts_with("apiextensions.v1.JSONSchemaPropsOr") => {}
         Type::Struct(reference) => validate_fields(reference.schema(), value, Some(path), out),
         Type::Map(inner) => {
             let Some(map) = expect_object(value, Some(path), out) else {
