@@ -308,12 +308,18 @@ fn crates_depend_only_on_allowed_workspace_crates() {
         ),
         (
             "controlplane/controllers/Cargo.toml",
-            &["trierarch-api", "trierarch-metrics"],
+            &["trierarch-api", "trierarch-gateway", "trierarch-metrics"],
         ),
         ("controlplane/metrics/Cargo.toml", &[]),
         (
             "controlplane/apiserver/Cargo.toml",
-            &["trierarch-api", "trierarch-metrics", "trierarch-raft", "trierarch-tls"],
+            &[
+                "trierarch-api",
+                "trierarch-gateway",
+                "trierarch-metrics",
+                "trierarch-raft",
+                "trierarch-tls",
+            ],
         ),
     ] {
         let content = text(&root().join(manifest));

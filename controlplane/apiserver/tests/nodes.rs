@@ -734,3 +734,86 @@ async fn pod_security_is_not_relaxed_while_an_agent_ignores_user_namespaces() {
     }
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_reads_only_the_secrets_and_config_maps_that_our_gateways_use() {
+    const GROUP: &str = "gateway.networking.k8s.io";
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Standalone::start(dir.path(), 0).await;
+    let (send, node) = (two_namespaces(&server).await, Caller::node(&server, "n1"));
+    let url = |path: &str| format!("/apis/{GROUP}/v1/{path}");
+    // Creates the definition of a kind, and an object with the name `x`.
+    let create = async |kind: &str, path: &str, spec: Value| {
+        let (scope, plural) = (path.rsplit_once('/')).map_or(("Cluster", path), |(_, plural)| ("Namespaced", plural));
+        assert_eq!(node.get(&url(plural)).await.0, 404);
+        let schema = json!({"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}});
+        let definition = json!({
+            "metadata": {"name": format!("{plural}.{GROUP}"),
+                "annotations": {"api-approved.kubernetes.io": "unapproved"}},
+            "spec": {"group": GROUP, "scope": scope, "names": {"kind": kind, "plural": plural},
+                "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}]},
+        });
+        send(
+            "POST",
+            "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",
+            definition,
+        )
+        .await;
+        let object =
+            json!({"apiVersion": format!("{GROUP}/v1"), "kind": kind, "metadata": {"name": "x"}, "spec": spec});
+        assert_eq!(node.post(&url(path), object.clone()).await.0, 403);
+        send("POST", &url(path), object).await;
+        assert_eq!(node.get(&url(plural)).await.0, 200);
+    };
+    let readable = async || {
+        let mut found = Vec::new();
+        for path in [
+            "a/secrets",
+            "a/secrets/x",
+            "a/secrets/y",
+            "b/secrets/x",
+            "a/configmaps/x",
+            "b/configmaps/x",
+        ] {
+            found.extend((node.get(&format!("/api/v1/namespaces/{path}")).await.0 != 403).then_some(path));
+        }
+        found.join(" ")
+    };
+    create(
+        "GatewayClass",
+        "gatewayclasses",
+        json!({"controllerName": "trierarch.io/gateway"}),
+    )
+    .await;
+    let listeners = [("a", 443), ("b", 444)].map(|(name, port)| {
+        let tls = json!({"certificateRefs": [{"namespace": name, "name": "x"}]});
+        json!({"name": name, "port": port, "protocol": "HTTPS", "tls": tls})
+    });
+    create(
+        "Gateway",
+        "namespaces/a/gateways",
+        json!({"gatewayClassName": "x", "listeners": listeners}),
+    )
+    .await;
+    let to = |kind: &str| json!([{"group": "", "kind": kind, "name": "x"}]);
+    let validation = json!({"hostname": "x.test", "caCertificateRefs": to("ConfigMap")});
+    let policy = json!({"targetRefs": to("Service"), "validation": validation});
+    create("BackendTLSPolicy", "namespaces/a/backendtlspolicies", policy).await;
+    assert_eq!(readable().await, "a/secrets/x");
+
+    let grant = json!({"from": [{"group": GROUP, "kind": "Gateway", "namespace": "a"}], "to": to("Secret")});
+    create("ReferenceGrant", "namespaces/b/referencegrants", grant).await;
+    let route = json!({"parentRefs": [{"name": "x"}], "rules": [{"backendRefs": [{"name": "x", "port": 80}]}]});
+    create("HTTPRoute", "namespaces/a/httproutes", route).await;
+    assert_eq!(readable().await, "a/secrets/x b/secrets/x a/configmaps/x");
+    send("DELETE", &url("namespaces/b/referencegrants/x"), Value::Null).await;
+    assert_eq!(readable().await, "a/secrets/x a/configmaps/x");
+    send(
+        "PATCH",
+        &url("namespaces/a/gateways/x"),
+        json!({"spec": {"gatewayClassName": "other"}}),
+    )
+    .await;
+    assert_eq!(readable().await, "");
+    server.stop().await;
+}

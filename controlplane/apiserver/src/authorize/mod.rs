@@ -5,6 +5,7 @@ pub mod bootstrap_policy;
 pub(crate) mod chain;
 mod configuration;
 pub mod node;
+mod node_gateways;
 pub(crate) mod node_storage;
 pub mod policy;
 pub mod raft_access;

@@ -10,7 +10,7 @@ use trierarch_api::{GroupResource, IndexTerm, Object, Snapshot, ingress};
 
 use crate::authenticate::identity::User;
 use crate::authorize::references::references;
-use crate::authorize::{Decision, node_storage, policy};
+use crate::authorize::{Decision, node_gateways, node_storage, policy};
 use crate::message::request_info::RequestInfo;
 use crate::pipeline::pod_admission::is_mirror;
 
@@ -62,9 +62,11 @@ fn authorize_node(snapshot: &dyn Snapshot, node: &str, info: &RequestInfo) -> Re
             deny("can only read namespaced object of this type")
         }
         ("", "secrets", "") => check_related("secrets").or_else(|why| {
-            (is_for_ingress(snapshot, info) || node_storage::may_access(snapshot, node, info))
-                .then_some(())
-                .ok_or(why)
+            (is_for_ingress(snapshot, info)
+                || node_storage::may_access(snapshot, node, info)
+                || node_gateways::is_in_use(snapshot, info))
+            .then_some(())
+            .ok_or(why)
         }),
         ("", "persistentvolumes" | "persistentvolumeclaims", _)
         | ("storage.k8s.io", "csinodes" | "volumeattachments", _)
@@ -72,7 +74,9 @@ fn authorize_node(snapshot: &dyn Snapshot, node: &str, info: &RequestInfo) -> Re
         {
             Ok(())
         }
-        ("", "configmaps", "") => check_related(&info.resource),
+        ("", "configmaps", "") => {
+            check_related("configmaps").or_else(|why| node_gateways::is_in_use(snapshot, info).then_some(()).ok_or(why))
+        }
         ("", "secrets" | "configmaps", _) => deny("cannot read subresource"),
         ("", "persistentvolumeclaims", "") | ("resource.k8s.io", "resourceclaims", "") if verb == "get" => {
             check_related(&info.resource)
@@ -113,6 +117,7 @@ fn authorize_node(snapshot: &dyn Snapshot, node: &str, info: &RequestInfo) -> Re
         }
         ("", "pods", "") if is_read => deny("can only list/watch pods with spec.nodeName field selector"),
         ("", "nodes" | "pods", _) => deny(""),
+        _ if node_gateways::is_routing_watch(info) => Ok(()),
         // Everything else is decided by a fixed list of rules, which RBAC does not bind to the nodes' group.
         _ if policy::node_rules().iter().any(|rule| rule.covers(info)) => Ok(()),
         _ => deny(""),
