@@ -1,0 +1,159 @@
+//! Implements the control plane of the Gateway API: creates the built-in GatewayClass and each Gateway's Service, and
+//! writes the status of classes, Gateways, routes and policies.
+//!
+//! These objects depend on each other, so one key resolves them all. Each resulting write then runs under the key of
+//! its object, so that a write that fails delays no other.
+
+mod plan;
+#[cfg(test)]
+mod tests;
+
+use std::time::Duration;
+
+use jiff::{SignedDuration, Timestamp};
+use parking_lot::Mutex;
+use tokio::sync::mpsc;
+use trierarch_api::custom::DEFINITIONS;
+use trierarch_api::snapshot::Change;
+use trierarch_api::{Object, ObjectKey, Snapshot};
+use trierarch_gateway::{GATEWAY_CLASSES, GATEWAYS, GROUP, RESOURCES};
+
+use self::plan::{CLASS_DEFINITION, Pass, SECRETS, Write, is_same_generation};
+use crate::action::Plan;
+use crate::clock::Clock;
+use crate::resources::{CONFIG_MAPS, NAMESPACES, SERVICES};
+use crate::runner::{Context, Controller};
+
+/// All controllers share a thread, so a pass is followed by a pause of this many times its duration.
+const PAUSE_FACTOR: i32 = 10;
+const PAUSE_MAX: SignedDuration = SignedDuration::from_secs(5);
+
+pub(crate) struct Gateways {
+    /// Measures the duration of a pass.
+    clock: Clock,
+    state: Mutex<State>,
+}
+
+#[derive(Default)]
+struct State {
+    pass: Pass,
+    paused_until: Timestamp,
+    write_queue: Option<mpsc::UnboundedSender<ObjectKey>>,
+}
+
+/// Returns the key under which all objects are resolved.
+fn pass_key() -> ObjectKey {
+    ObjectKey::new(DEFINITIONS, "", CLASS_DEFINITION)
+}
+
+impl Gateways {
+    pub(crate) fn new(clock: Clock) -> Self {
+        Self {
+            clock,
+            state: Mutex::default(),
+        }
+    }
+
+    fn run_pass(&self, context: &Context<'_>) -> Plan {
+        let mut state = self.state.lock();
+        let pause = state.paused_until.duration_since(context.now);
+        // The pause appears longer than the maximum if the clock was set back.
+        if pause.is_positive() && pause <= PAUSE_MAX {
+            return Plan {
+                requeue_after: Duration::try_from(pause).ok(),
+                ..Plan::nothing()
+            };
+        }
+        let started_at = (self.clock)();
+        state.pass = Pass::run(context.view, context.now);
+        let elapsed = (self.clock)().duration_since(started_at);
+        state.paused_until = context.now + elapsed + (elapsed * PAUSE_FACTOR).min(PAUSE_MAX);
+        if let Some(queue) = &state.write_queue {
+            for key in state.pass.writes.keys() {
+                // The receiver is closed only when the controllers stop.
+                queue.send(key.clone()).ok();
+            }
+        }
+        Plan::nothing()
+    }
+
+    /// Returns whether a change of a Gateway API object can change the result of a pass.
+    fn affects_resolution(&self, change: &Change, key: &ObjectKey) -> bool {
+        let pass = &mut self.state.lock().pass;
+        if let (Some(old), Some(new)) = (&change.old, &change.new)
+            && is_same_generation(old, new)
+        {
+            if old.has_status_of(new) {
+                return false;
+            }
+            if matches!(pass.writes.remove(key), Some(Write::Status { status, .. }) if status == new.value()["status"])
+            {
+                return false;
+            }
+        }
+        pass.follows_routes || [GATEWAY_CLASSES, GATEWAYS].contains(&change.resource)
+    }
+
+    /// Returns whether a change of a built-in object can change the result of a pass.
+    fn affects_references(&self, change: &Change, object: &Object) -> bool {
+        let references = &self.state.lock().pass.references;
+        if references.is_empty() || !references.contains(&object.key()) {
+            return false;
+        }
+        match (&change.old, &change.new) {
+            (Some(old), Some(new)) if change.resource == NAMESPACES => old.labels != new.labels,
+            (Some(old), Some(new)) if change.resource == SERVICES => {
+                let may_be_ours = |service: &Object| service.controller().is_some_and(|owner| owner.kind == "Gateway");
+                !old.has_spec_of(new) || may_be_ours(old) || may_be_ours(new)
+            }
+            _ => true,
+        }
+    }
+}
+
+impl Controller for Gateways {
+    fn name(&self) -> &'static str {
+        "gateway-controller"
+    }
+
+    fn all(&self, _: &dyn Snapshot) -> Vec<ObjectKey> {
+        vec![pass_key()]
+    }
+
+    fn wake(&self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+        let Some(object) = change.new.as_ref().or(change.old.as_ref()) else {
+            return;
+        };
+        let is_relevant = match &change.resource {
+            resource if *resource == DEFINITIONS => object.name.ends_with(GROUP),
+            resource if resource.group == GROUP => {
+                RESOURCES.contains(resource) && self.affects_resolution(change, &object.key())
+            }
+            resource => {
+                [SERVICES, SECRETS, CONFIG_MAPS, NAMESPACES].contains(resource)
+                    && self.affects_references(change, object)
+            }
+        };
+        keys.extend(is_relevant.then(pass_key));
+    }
+
+    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+        if key.resource == DEFINITIONS {
+            return self.run_pass(context);
+        }
+        let state = self.state.lock();
+        let write = state.pass.writes.get(key);
+        write.and_then(|write| write.plan(key, context)).unwrap_or_default()
+    }
+
+    fn alarms(&self) -> Option<mpsc::UnboundedReceiver<ObjectKey>> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        self.state.lock().write_queue = Some(sender);
+        Some(receiver)
+    }
+
+    fn remembered(&self) -> usize {
+        let pass = &self.state.lock().pass;
+        pass.writes.len() + pass.references.len()
+    }
+}
