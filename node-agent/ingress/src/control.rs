@@ -124,7 +124,7 @@ pub(crate) struct Server {
     /// The open sockets for HTTP, HTTPS and redirected connections. Dropping one closes it and drains its connections.
     sockets: [Option<(SocketAddr, DropGuard)>; 3],
     /// The listeners of the previous proxy, until the first table arrives.
-    inherited: Vec<std::net::TcpListener>,
+    pub(crate) inherited: Vec<std::net::TcpListener>,
     log_file: Option<LogFile>,
     listeners: TaskTracker,
     stop: CancellationToken,

@@ -9,6 +9,7 @@
 
 mod backend;
 mod body;
+mod cache;
 mod certificates;
 mod client;
 mod config;

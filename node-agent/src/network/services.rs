@@ -162,6 +162,7 @@ pub(super) fn convert(service: &ApiService, slices: &[&EndpointSlice], node: &st
         internal_policy: policy(&spec.internal_traffic_policy),
         external_policy: policy(&spec.external_traffic_policy),
         publish_not_ready: spec.publish_not_ready_addresses == Some(true),
+        scales_to_zero: false,
         ports,
         portless_endpoints,
     }

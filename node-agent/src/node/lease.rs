@@ -6,7 +6,7 @@ use futures::future::OptionFuture;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use tokio::sync::{oneshot, watch};
-use trierarch_api::{Reason, departure, failover, ping};
+use trierarch_api::{Reason, departure, failover, ping, scale_to_zero};
 use trierarch_client::{Client, Error};
 
 use crate::clock;
@@ -119,6 +119,8 @@ impl Lease {
                     .ok()
                     .map(|peers| (failover::PEERS.to_owned(), json!(peers))),
             );
+            let service_use = json!(*self.pings.service_use.borrow()).to_string();
+            annotations.insert(scale_to_zero::REPORT.to_owned(), service_use.into());
             let renewed = self.renew(cached_lease.take(), &annotations, interval).await;
             if renewed.is_ok() {
                 match peers.and_then(|peers| peers.map_or(Ok(()), |_| self.pings.permit.renewed(&self.fence, began))) {

@@ -28,6 +28,8 @@ pub(crate) struct Pings {
     pub(crate) leaders: watch::Sender<usize>,
     /// The last two renewals have failed. The agent then responds with [`ping::CANNOT_RENEW`].
     pub(crate) is_cut_off: Arc<std::sync::atomic::AtomicBool>,
+    /// What the next renewal reports about the Services that scale to zero.
+    pub(crate) service_use: watch::Sender<trierarch_api::scale_to_zero::Report>,
     /// Requests an immediate renewal.
     pub(crate) renewal_requested: Arc<Notify>,
     /// The uptime at which the last successful renewal began.

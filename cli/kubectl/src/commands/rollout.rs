@@ -282,7 +282,12 @@ fn progress(kind: &str, object: &Value) -> anyhow::Result<(String, bool)> {
             if deadline_exceeded {
                 bail!("deployment {name:?} exceeded its progress deadline");
             }
-            let wanted = spec["replicas"].as_i64().unwrap_or(1);
+            let is_idle = trierarch_api::scale_to_zero::is_scaled_to_zero(object);
+            let wanted = if is_idle {
+                0
+            } else {
+                spec["replicas"].as_i64().unwrap_or(1)
+            };
             let (total, updated, available) = (
                 number(&status["replicas"]),
                 number(&status["updatedReplicas"]),

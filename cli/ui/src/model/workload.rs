@@ -113,6 +113,7 @@ pub fn progress(object: &Value) -> Option<Progress> {
         number(&object["status"], key)
     });
     Some(match at(object, "/kind") {
+        "Deployment" if trierarch_api::scale_to_zero::is_scaled_to_zero(object) => rollout(object, 0, [0; 3]),
         "Deployment" | "StatefulSet" => rollout(
             object,
             replicas,

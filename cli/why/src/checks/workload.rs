@@ -31,6 +31,7 @@ pub(super) fn check<'a>(view: &View<'a>, workload: &'a Item) -> Option<Finding> 
 pub(super) fn desired(workload: &Item) -> i64 {
     match workload.kind {
         "DaemonSet" => number(workload.status(), "desiredNumberScheduled"),
+        "Deployment" if trierarch_api::scale_to_zero::is_scaled_to_zero(workload.json()) => 0,
         "Job" => workload.spec()["parallelism"].as_i64().unwrap_or(1),
         _ => workload.spec()["replicas"].as_i64().unwrap_or(1),
     }

@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::contracts::departure;
+use crate::contracts::{departure, scale_to_zero};
 use crate::model::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules, as_given, as_given_update};
 use crate::values::age;
 use crate::values::json::{has, number, str_field};
@@ -32,7 +32,7 @@ pub const RULES: Rules = Rules {
     ..Rules::PLAIN
 };
 
-/// Returns whether a change is only a renewal, which updates the time and the holder's progress annotation. Changes to
+/// Returns whether a change is only a renewal, which updates the time and the holder's status annotations. Changes to
 /// the holder or the duration must be durable.
 fn volatile(before: Option<&Value>, after: Option<&Value>) -> bool {
     let (Some(before), Some(after)) = (before, after) else {
@@ -46,7 +46,10 @@ fn durable_fields(lease: &Value) -> Value {
     let fields: [(&[&str], &[&str]); 3] = [
         (&["spec"], &["renewTime"]),
         (&["metadata"], &["managedFields", "resourceVersion"]),
-        (&["metadata", "annotations"], &[departure::APPLIED]),
+        (
+            &["metadata", "annotations"],
+            &[departure::APPLIED, scale_to_zero::REPORT],
+        ),
     ];
     for (parent, names) in fields {
         let parent = parent.iter().try_fold(&mut durable, |value, name| value.get_mut(name));

@@ -356,6 +356,7 @@ fn validate_controller(object: &Value, problems: &mut Problems) {
 }
 
 fn validate_deployment(object: &Value, problems: &mut Problems) {
+    crate::contracts::scale_to_zero::validate(object, problems);
     let (spec, path) = (&object["spec"], Path::new("spec"));
     validate_not_negative(spec, &path, "replicas", problems);
     validate_selector(spec, &path, problems);

@@ -161,6 +161,15 @@ impl Autoscalers {
                 "scaling is disabled since the replica count of the target is zero".to_owned(),
             );
         }
+        let is_idle = trierarch_api::scale_to_zero::is_scaled_to_zero(&target.object.value());
+        if is_idle
+            && target.object.kind.is(&crate::resources::DEPLOYMENTS)
+            && (min_replicas..=max_replicas).contains(&current)
+        {
+            let reason = ("ScalingDisabled", "the target has no pods until its next request");
+            conditions::set(status, "ScalingActive", false, reason, now);
+            return Some(Vec::new());
+        }
         let mut pods = context.view.list(&PODS, Some(namespace));
         pods.retain(|pod| target.selector.matches(&pod.labels));
         let overlapping = self.selectors.lock().overlapping(autoscaler, &pods);

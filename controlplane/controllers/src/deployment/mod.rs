@@ -17,6 +17,7 @@ use trierarch_api::{ObjectKey, Snapshot};
 use crate::action::Plan;
 use crate::resources::{DEPLOYMENTS, PODS, REPLICA_SETS};
 use crate::runner::{Context, Controller};
+use crate::scale_to_zero;
 
 /// The Deployment controller.
 pub struct DeploymentController;
@@ -34,6 +35,7 @@ impl Controller for DeploymentController {
     }
 
     fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+        scale_to_zero::wake_deployments(change, view, keys);
         if change.resource == DEPLOYMENTS {
             keys.extend(change.new.as_ref().map(|deployment| deployment.key()));
         } else if change.resource == REPLICA_SETS {
@@ -65,10 +67,16 @@ impl Controller for DeploymentController {
     }
 
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
-        match snapshot(key, context.view) {
-            Some(rollout) => plan(&rollout, context.now, context.failure),
-            None => Plan::nothing(),
+        let Some(rollout) = snapshot(key, context.view) else {
+            return Plan::nothing();
+        };
+        let is_stopped = rollout.sets.iter().all(|set| set.replicas == 0 && set.actual == 0);
+        let (state, delay) = scale_to_zero::next(&rollout.deployment, is_stopped, context.view, context.now).unzip();
+        let mut plan = plan::plan_in_state(&rollout, state, context.now, context.failure);
+        if let Some(delay) = delay.flatten() {
+            plan.requeue_in(delay);
         }
+        plan
     }
 }
 

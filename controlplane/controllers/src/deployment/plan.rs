@@ -2,6 +2,7 @@
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use trierarch_api::scale_to_zero::is_scaled_to_zero;
 
 use super::revision::{self, DESIRED_REPLICAS, MAX_REPLICAS, REVISION};
 use super::scale::{self, Desired, Share, Size};
@@ -11,6 +12,7 @@ use crate::action::{Action, Plan, Report, Reports, StatusWrite};
 use crate::perform::Failure;
 use crate::pod_facts;
 use crate::resources::REPLICA_SETS;
+use crate::scale_to_zero::{IDLE, State};
 
 /// A Deployment's ReplicaSets, split into the new one and the old ones.
 pub(super) struct SplitSets<'a> {
@@ -30,6 +32,16 @@ impl SplitSets<'_> {
 
 /// Computes the plan for one Deployment.
 pub fn plan(rollout: &Rollout, now: Timestamp, failure: Option<&Failure>) -> Plan {
+    plan_in_state(rollout, None, now, failure)
+}
+
+/// Like [`plan`], with the next state of a Deployment that scales to zero.
+pub(super) fn plan_in_state(
+    rollout: &Rollout,
+    state: Option<State>,
+    now: Timestamp,
+    failure: Option<&Failure>,
+) -> Plan {
     let deployment = &rollout.deployment;
     let value = deployment.value();
     let spec = &value["spec"];
@@ -48,7 +60,13 @@ pub fn plan(rollout: &Rollout, now: Timestamp, failure: Option<&Failure>) -> Pla
         plan.actions = claims;
         return plan;
     }
-    let wanted = Desired::from_spec(spec);
+    // The pods are removed only after the state has been stored.
+    let is_idle = state == Some(IDLE) && is_scaled_to_zero(&value);
+    let wanted = if is_idle {
+        Desired::default()
+    } else {
+        Desired::from_spec(spec)
+    };
     let new_index = revision::find_new(rollout);
     let sets = SplitSets {
         new: new_index.map(|index| &rollout.sets[index]),
@@ -64,6 +82,7 @@ pub fn plan(rollout: &Rollout, now: Timestamp, failure: Option<&Failure>) -> Pla
     if deployment.deletion_timestamp.is_none() {
         decide(rollout, &sets, wanted, &mut plan, &mut status_inputs);
     }
+    status_inputs.scale_to_zero = state;
     status_inputs.failure = failure.map(|failure| failure.message.clone());
     let (status, requeue_after) = status::status(rollout, &sets, wanted, &status_inputs, now);
     if let Some(delay) = requeue_after {

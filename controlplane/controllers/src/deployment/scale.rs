@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// The Deployment's replica count and rollout limits, with percentages resolved.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Desired {
     pub(super) replicas: i64,
     /// 0 unless the strategy is RollingUpdate.

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
+use trierarch_api::scale_to_zero::CONDITION;
 
 use super::plan::SplitSets;
 use super::scale::Desired;
 use super::snapshot::Rollout;
 use crate::events::seconds;
 use crate::pod_facts::{condition, number, time};
+use crate::scale_to_zero::{IDLE, State};
 
 /// The value of `progressDeadlineSeconds` that disables the deadline, as in Kubernetes.
 const NO_DEADLINE: i64 = i32::MAX as i64;
@@ -30,6 +32,7 @@ pub(super) struct StatusInputs {
     pub(super) syncing_only: bool,
     /// The error message of the last plan, if it failed.
     pub(super) failure: Option<String>,
+    pub(super) scale_to_zero: Option<State>,
 }
 
 /// Returns the status, and the delay after which the progress deadline must be checked.
@@ -81,6 +84,15 @@ pub(super) fn status(
             conditions.set("ReplicaFailure", &text("status"), &text("reason"), &text("message"));
         }
         None => conditions.remove("ReplicaFailure"),
+    }
+    match inputs.scale_to_zero {
+        Some(state) => conditions.set(
+            CONDITION,
+            if state == IDLE { "True" } else { "False" },
+            state.0,
+            state.1,
+        ),
+        None => conditions.remove(CONDITION),
     }
     let requeue_after = deadline.and_then(|deadline| time_until_deadline(&conditions, deadline, now));
     if !conditions.list.is_empty() {

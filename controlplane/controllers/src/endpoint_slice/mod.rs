@@ -13,9 +13,9 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::{IndexTerm, ObjectKey, Snapshot};
 
 use crate::action::{Action, Plan};
-use crate::resources::{ENDPOINT_SLICES, NODES, PODS, SERVICES};
+use crate::resources::{DEPLOYMENTS, ENDPOINT_SLICES, NODES, PODS, SERVICES};
 use crate::runner::{Context, Controller};
-use crate::service_pods;
+use crate::{scale_to_zero, service_pods};
 
 pub(crate) const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 pub(crate) const SERVICE_NAME: &str = "kubernetes.io/service-name";
@@ -38,6 +38,8 @@ impl Controller for EndpointSliceController {
     fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         if change.resource == SERVICES {
             keys.extend(change.new.as_ref().or(change.old.as_ref()).map(|service| service.key()));
+        } else if change.resource == DEPLOYMENTS {
+            scale_to_zero::wake_services(change, view, keys);
         } else if change.resource == PODS {
             service_pods::wake_services(change, view, keys);
         } else if change.resource == ENDPOINT_SLICES
@@ -102,6 +104,7 @@ impl Controller for EndpointSliceController {
         } else {
             Vec::new()
         };
-        plan::plan_with_nodes(&service, &pods, &zones, &nodes, &slices, context.view.revision())
+        let mark = scale_to_zero::mark(&key.namespace, &selector, context.view);
+        plan::plan_with_nodes(&service, &pods, &zones, &nodes, mark, &slices, context.view.revision())
     }
 }

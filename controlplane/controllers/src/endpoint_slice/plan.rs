@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 use trierarch_api::Object;
+use trierarch_api::scale_to_zero::{AFTER, Mark};
 
 use super::pack::{Group, Owner, pack};
 use super::{MANAGED_BY, MANAGER, SERVICE_NAME, hints};
@@ -20,15 +21,16 @@ pub fn plan(
     slices: &[Arc<Object>],
     revision: u64,
 ) -> Plan {
-    plan_with_nodes(service, pods, zones, &[], slices, revision)
+    plan_with_nodes(service, pods, zones, &[], None, slices, revision)
 }
 
-/// Like [`plan`], with the nodes that the topology mode `Auto` depends on.
+/// Like [`plan`], with the nodes that the topology mode `Auto` depends on, and the mark for scale to zero.
 pub(super) fn plan_with_nodes(
     service: &Object,
     pods: &[Arc<Object>],
     zones: &HashMap<String, String>,
     nodes: &[Arc<Object>],
+    mark: Option<Mark>,
     slices: &[Arc<Object>],
     revision: u64,
 ) -> Plan {
@@ -36,6 +38,10 @@ pub(super) fn plan_with_nodes(
     let mut labels = value["metadata"]["labels"].clone();
     labels[MANAGED_BY] = json!(MANAGER);
     labels[SERVICE_NAME] = json!(service.name);
+    match mark {
+        Some(mark) => labels[AFTER] = json!(mark.label()),
+        None => drop(trierarch_api::json::unset(&mut labels, AFTER)),
+    }
     if service_pods::is_headless(&value) {
         labels[HEADLESS] = json!("");
     } else if let Some(labels) = labels.as_object_mut() {

@@ -8,8 +8,8 @@ use rustls::pki_types::ServerName;
 use super::Upstream;
 use super::connect::Address;
 use super::demand::{Demand, Gate};
-use super::endpoint::{Connectors, Endpoint};
-use super::trust::Trust;
+use super::endpoint::Endpoint;
+use super::trust::ConnectorCache;
 use crate::table::Table;
 
 /// An address, and for TLS the identity of the connectors and the server name. A connection that was verified in one
@@ -24,19 +24,21 @@ pub(crate) struct Builder {
     pub(crate) demand: Arc<Demand>,
     gates: HashMap<GateKey, Arc<Gate>>,
     endpoints: HashMap<Key, Arc<Endpoint>>,
-    connectors: HashMap<Trust, Connectors>,
+    connectors: ConnectorCache,
 }
 
 impl Builder {
     pub(crate) fn build(&mut self, table: &Table) -> Vec<Arc<Upstream>> {
         let mut previous = std::mem::take(self);
         self.demand = Arc::clone(&previous.demand);
+        self.connectors = std::mem::take(&mut previous.connectors);
         let upstreams =
             Vec::from_iter((0..table.backends.len()).map(|index| Arc::new(self.upstream(table, index, &mut previous))));
         for gate in previous.gates.into_values() {
             gate.endpoints.send_modify(|(_, is_removed)| *is_removed = true);
         }
         self.demand.prune();
+        self.connectors.forget_unused();
         upstreams
     }
 
@@ -46,14 +48,9 @@ impl Builder {
             .and_then(|options| options.external.clone())
             .filter(|_| backend.endpoints.is_empty());
         let is_external = external.is_some();
-        let tls = options.and_then(|options| options.tls.as_ref()).map(|tls| {
-            let reuse = |trust: &Trust| previous.connectors.remove(trust).unwrap_or_else(|| trust.connectors());
-            let connectors = self
-                .connectors
-                .entry(Trust::new(tls, &table.files))
-                .or_insert_with_key(reuse);
-            (Arc::clone(connectors), tls.server_name.as_ref())
-        });
+        let tls = options
+            .and_then(|options| options.tls.as_ref())
+            .map(|tls| (self.connectors.get(tls, &table.files), tls.server_name.as_ref()));
         let endpoint = |address: Address| {
             let tls = match &tls {
                 Some((connectors, name)) => Some((Arc::clone(connectors), server_name(*name, &address)?)),

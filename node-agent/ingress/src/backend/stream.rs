@@ -16,6 +16,10 @@ impl Upstream {
         &self,
         is_encrypted: bool,
     ) -> Result<(impl AsyncRead + AsyncWrite + Unpin + use<>, Lease), Failure> {
+        // A name can lead to any port of a node, or back to this listener, and a stream has no header to stop a loop.
+        if self.is_external {
+            return Err(Failure::InvalidRule);
+        }
         let visit = self.visit().await?;
         let endpoints = visit.as_ref().map_or(&*self.endpoints, |visit| &visit.endpoints);
         let first = self.next_endpoint.fetch_add(1, Ordering::Relaxed);

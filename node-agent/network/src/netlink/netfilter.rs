@@ -98,6 +98,34 @@ impl Netlink {
 
     /// Returns all IPv4 UDP flows.
     pub(crate) fn udp_flows(&mut self) -> Result<Vec<UdpFlow>, NetlinkError> {
+        self.flows(udp_flow)
+    }
+
+    /// Binds the socket to an NFLOG group. It then receives the first 2 KiB of each packet that is logged there.
+    pub(crate) fn into_log(mut self, group: u16) -> Result<netlink_sys::Socket, NetlinkError> {
+        const CONFIGURE_LOG: u16 = 0x401;
+        const BIND: (u16, &[u8]) = (1, &[1]);
+        const COPY_PACKETS: (u16, &[u8]) = (2, &[0, 0, 8, 0, 2, 0]);
+        let (sequence, mut attributes, mut request) = (self.next_sequence(), attributes::Writer::default(), Vec::new());
+        for (kind, value) in [BIND, COPY_PACKETS] {
+            attributes.bytes(kind, value);
+        }
+        push_message(
+            &mut request,
+            CONFIGURE_LOG,
+            NLM_F_REQUEST | NLM_F_ACK,
+            sequence,
+            AF_INET,
+            group,
+            &attributes.finish(),
+        );
+        self.send(&request)?;
+        self.read_batch_result("bind an NFLOG group", sequence, sequence)?;
+        Ok(self.socket)
+    }
+
+    /// Returns what `parse` makes of the attributes of each IPv4 flow.
+    pub(crate) fn flows<T>(&mut self, parse: fn(&[u8]) -> Option<T>) -> Result<Vec<T>, NetlinkError> {
         let sequence = self.next_sequence();
         let mut request = Vec::new();
         let kind = u16::from(SUBSYSTEM_CONNTRACK) << 8 | u16::from(GET_CONNECTION);
@@ -119,7 +147,7 @@ impl Netlink {
                     (_, other) if other != sequence => {}
                     (NLMSG_DONE, _) => return Ok(flows),
                     (NLMSG_ERROR, _) => super::ack_result("list connections", error_code(message))?,
-                    _ => flows.extend(message.get(HEADERS_BYTES..).and_then(udp_flow)),
+                    _ => flows.extend(message.get(HEADERS_BYTES..).and_then(parse)),
                 }
             }
         }

@@ -103,6 +103,8 @@ pub struct Service {
     pub external_policy: TrafficPolicy,
     /// `spec.publishNotReadyAddresses`: DNS also returns endpoints that are not ready.
     pub publish_not_ready: bool,
+    /// Whether requests wait for an endpoint instead of being refused.
+    pub scales_to_zero: bool,
     pub ports: Vec<ServicePort>,
     /// The endpoints of a headless Service without ports. They still get DNS records.
     pub portless_endpoints: Vec<Endpoint>,

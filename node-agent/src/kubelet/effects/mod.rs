@@ -2,6 +2,7 @@
 //! after a crash.
 
 mod cleanup;
+mod cold_start;
 pub mod handler;
 pub(crate) mod hooks;
 mod isolation;

@@ -7,7 +7,7 @@ use actix::Addr;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, Pod, Probe};
 
-use super::handler;
+use super::{cold_start, handler};
 use crate::kubelet::context::Context;
 use crate::kubelet::decide::probe::{Outcome, ProbeKind, Series};
 use crate::kubelet::messages::WorkerEvent;
@@ -60,6 +60,40 @@ pub fn start(target: &Target, started: bool) -> Vec<(ProbeKind, Task)> {
         .collect()
 }
 
+/// Returns the ports for which requests may be waiting, if the container is new and its pod scales to zero.
+fn awaited_ports(target: &Target) -> Vec<u16> {
+    if target
+        .started_at
+        .is_some_and(|at| crate::clock::now().duration_since(at).unsigned_abs() > cold_start::DURATION)
+    {
+        return Vec::new();
+    }
+    let (services, slices) = (target.context.services.objects(), target.context.slices.objects());
+    crate::network::scale_to_zero::target_ports(&target.pod, &services, &slices)
+}
+
+/// Starts a substitute for the readiness probe of a pod that scales to zero and has none. It runs for the pod's first
+/// container.
+pub(crate) fn await_listening(target: &Target) -> Option<(ProbeKind, Task)> {
+    let containers = &target.pod.spec.as_ref()?.containers;
+    if containers.first()?.name != target.container.name || containers.iter().any(|one| one.readiness_probe.is_some()) {
+        return None;
+    }
+    let ports = Some(awaited_ports(target)).filter(|ports| !ports.is_empty())?;
+    let (target, kind) = (target.clone(), ProbeKind::Readiness);
+    let task = Task::spawn(async move {
+        cold_start::wait_for_ports(&target.pod_ip, ports).await;
+        let event = WorkerEvent::Probed {
+            container: target.container.name.clone(),
+            id: target.id,
+            kind,
+            success: true,
+        };
+        let _the_pod_is_gone = target.worker.send(event).await;
+    });
+    Some((kind, task))
+}
+
 async fn probe_periodically(target: Target, kind: ProbeKind, probe: Probe) {
     let _counted = crate::live::PROBES.count();
     let seconds = |value: Option<i32>, default: u64| {
@@ -91,14 +125,29 @@ async fn probe_periodically(target: Target, kind: ProbeKind, probe: Probe) {
     let mut reported = None;
     let pod_dir = target.context.pod_dir(&super::uid(&target.pod));
     let mut response_file = ResponseFile::new(&pod_dir, &target.container.name, kind.name());
+    let is_awaited = kind != ProbeKind::Liveness && !awaited_ports(&target).is_empty();
+    let mut cold_since = is_awaited.then(|| tokio::time::Instant::now() + delay);
     loop {
-        ticks.tick().await;
+        // Until its first success, an awaited container gets extra attempts, whose failures do not count.
+        let pause = cold_since
+            .filter(|since| since.elapsed() < cold_start::DURATION)
+            .map(|since| tokio::time::sleep_until(since.max(tokio::time::Instant::now()) + cold_start::pause(since)));
+        let is_extra = tokio::select! {
+            biased;
+            _ = ticks.tick() => false,
+            Some(()) = futures::future::OptionFuture::from(pause) => true,
+        };
         let began = crate::clock::instant_now();
         let mut outcome = run_probe(&target, &probe, seconds(probe.timeout_seconds, 1), &mut response_file).await;
         for _ in 1..ATTEMPTS {
             if matches!(outcome, Outcome::Error(_)) {
                 outcome = run_probe(&target, &probe, seconds(probe.timeout_seconds, 1), &mut response_file).await;
             }
+        }
+        if matches!(outcome, Outcome::Success | Outcome::Warning(_)) {
+            cold_since = None;
+        } else if is_extra {
+            continue;
         }
         let name = &target.container.name;
         crate::metrics::probes::finished(&target.pod, name, kind.name(), result_label(&outcome), began.elapsed());

@@ -17,8 +17,6 @@ impl PodWorker {
             return;
         };
         let started = known_started || container.startup_probe.is_none();
-        let ready = started && container.readiness_probe.is_none();
-        self.live.probed.insert(name.to_owned(), Probed { started, ready });
         let host_network = self.pod.spec.as_ref().is_some_and(|s| s.host_network == Some(true));
         let sandbox_ip = self.sandbox().ips.first().cloned().unwrap_or_default();
         let target = Target {
@@ -39,7 +37,11 @@ impl PodWorker {
                 .and_then(|a| a.started_at),
             worker: ctx.address(),
         };
-        self.probes.insert(name.to_owned(), prober::start(&target, started));
+        let mut probes = prober::start(&target, started);
+        probes.extend(started.then(|| prober::await_listening(&target)).flatten());
+        let ready = started && probes.iter().all(|(kind, _)| *kind != ProbeKind::Readiness);
+        self.live.probed.insert(name.to_owned(), Probed { started, ready });
+        self.probes.insert(name.to_owned(), probes);
     }
 
     /// Stops all probes of a terminating container except the readiness probe.

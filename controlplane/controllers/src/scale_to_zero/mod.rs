@@ -1,0 +1,265 @@
+//! The leader's decisions for [scale to zero](trierarch_api::scale_to_zero), which the Deployment and EndpointSlice
+//! controllers apply. The only state is the Deployment's condition, so a new leader continues where the last one was.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use jiff::Timestamp;
+use serde_json::Value;
+use trierarch_api::json::{number, str_field};
+use trierarch_api::scale_to_zero::{AFTER, CONDITION, Mark, REPORT, Report, idle_time};
+use trierarch_api::selector::LabelSelector;
+use trierarch_api::snapshot::Change;
+use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot};
+
+use crate::action::Plan;
+use crate::endpoint_slice::{MANAGED_BY, MANAGER};
+use crate::pod_facts::{condition, is_ready, time};
+use crate::resources::{DEPLOYMENTS, ENDPOINT_SLICES, LEASES, NODES, SERVICES};
+use crate::{keys, service_pods};
+
+const LEASE_NAMESPACE: &str = "kube-node-lease";
+/// How long draining, and then the deletion of the pods, may take before the attempt is given up.
+const STEP_SECONDS_MAX: i64 = 15;
+
+/// The reason and the message of the condition.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct State(pub(crate) &'static str, pub(crate) &'static str);
+
+pub(crate) const IDLE: State = State("Idle", "The next request or connection starts the pods.");
+const DRAINING: State = State("Draining", "The nodes are confirming that no request is in flight.");
+const ACTIVE: State = State(
+    "Active",
+    "The pods run until the Services have been unused for the idle time.",
+);
+const NODE_SILENT: State = State("NodeNotReporting", "A node is not ready, or runs an earlier release.");
+const NO_REPLICAS: State = State("NoReplicas", "spec.replicas is 0, so requests start no pods.");
+const NO_SERVICE: State = State("NoService", "No Service selects the pod template.");
+const HOST_PORTS: State = State(
+    "HostNetwork",
+    "Connections to hostNetwork or a hostPort cannot be held.",
+);
+const UNSUPPORTED_SERVICE: State = State(
+    "UnsupportedService",
+    "A Service is headless, has a Local traffic policy, or belongs to another proxy.",
+);
+
+/// What the other objects need to know about a Deployment that has the annotation.
+#[derive(PartialEq)]
+struct Participant {
+    pod_labels: Value,
+    mark: Option<Mark>,
+}
+
+fn participant(deployment: &Object) -> Arc<Option<Participant>> {
+    deployment.derived(|| {
+        let value = deployment.value();
+        let (idle_time, state) = (idle_time(&value)?, marking_state(&value));
+        Some(Participant {
+            pod_labels: value["spec"]["template"]["metadata"]["labels"].clone(),
+            mark: state.map(|state| Mark {
+                idle_time,
+                is_closed: [DRAINING, IDLE].contains(&state),
+            }),
+        })
+    })
+}
+
+/// Returns the stored state, if it is one in which the Services are marked.
+fn marking_state(deployment: &Value) -> Option<State> {
+    let reason = str_field(condition(deployment, CONDITION)?, "reason");
+    [ACTIVE, NODE_SILENT, DRAINING, IDLE]
+        .into_iter()
+        .find(|state| state.0 == reason)
+}
+
+/// Returns the mark for the slices of a Service with this selector.
+pub(crate) fn mark(namespace: &str, selector: &LabelSelector, view: &dyn Snapshot) -> Option<Mark> {
+    let deployments = view.list(&DEPLOYMENTS, Some(namespace));
+    let marks = deployments.iter().filter_map(|deployment| {
+        Option::as_ref(&participant(deployment))
+            .filter(|one| selector.matches_json(&one.pod_labels))?
+            .mark
+    });
+    marks.reduce(Mark::merge)
+}
+
+fn services(namespace: &str, pod_labels: &Value, view: &dyn Snapshot) -> Vec<Arc<Object>> {
+    let mut all = view.list(&SERVICES, Some(namespace));
+    all.retain(|one| service_pods::selector(&one.value()).is_some_and(|selector| selector.matches_json(pod_labels)));
+    all
+}
+
+fn report(lease: &Object) -> Arc<Option<Report>> {
+    lease.derived(|| serde_json::from_str(lease.value()["metadata"]["annotations"][REPORT].as_str()?).ok())
+}
+
+/// Appends the keys of the Services whose mark a change of a Deployment may affect.
+pub(crate) fn wake_services(change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    if change.old.as_deref().map(participant) != change.new.as_deref().map(participant) {
+        for deployment in keys::versions(change, &DEPLOYMENTS) {
+            if let Some(one) = &*participant(deployment) {
+                keys.extend(
+                    services(&deployment.namespace, &one.pod_labels, view)
+                        .iter()
+                        .map(|one| one.key()),
+                );
+            }
+        }
+    }
+}
+
+/// Appends the keys of the Deployments whose state a change may affect.
+pub(crate) fn wake_deployments(change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    let versions = [change.old.as_deref(), change.new.as_deref()];
+    let Some(object) = versions[1].or(versions[0]) else {
+        return;
+    };
+    let mut wake = |namespace: Option<&str>| {
+        let all = view.list(&DEPLOYMENTS, namespace);
+        keys.extend(all.iter().filter(|one| participant(one).is_some()).map(|one| one.key()));
+    };
+    if change.resource == SERVICES || (change.resource == ENDPOINT_SLICES && object.labels.contains_key(AFTER)) {
+        wake(Some(&object.namespace));
+    } else if change.resource == NODES {
+        let [before, after] = versions.map(|node| node.map(|node| is_ready(&node.value())));
+        if before != after {
+            wake(None);
+        }
+    } else if change.resource == LEASES && object.namespace == LEASE_NAMESPACE {
+        let [before, after] = versions.map(|lease| lease.map(report));
+        match (before.as_deref(), after.as_deref()) {
+            _ if before == after => {}
+            (Some(Some(before)), Some(Some(after))) => {
+                let added = |old: &[u64], new: &[u64], revision| new.contains(&revision) && !old.contains(&revision);
+                let mut slices = view.list(&ENDPOINT_SLICES, None);
+                slices.retain(|slice| {
+                    added(&before.idle, &after.idle, slice.resource_version)
+                        || added(&before.wanted, &after.wanted, slice.resource_version)
+                });
+                let namespaces = BTreeSet::from_iter(slices.iter().map(|slice| Some(slice.namespace.as_str())));
+                namespaces.into_iter().for_each(wake);
+            }
+            _ => wake(None),
+        }
+    }
+}
+
+/// Returns the next state of a Deployment that has the annotation, and when to decide again. `is_stopped` says that its
+/// ReplicaSets are at zero and have deleted their pods.
+pub(crate) fn next(
+    deployment: &Object,
+    is_stopped: bool,
+    view: &dyn Snapshot,
+    now: Timestamp,
+) -> Option<(State, Option<Duration>)> {
+    let value = deployment.value();
+    let (idle_seconds, spec, status) = (
+        idle_time(&value)?.as_secs().cast_signed(),
+        &value["spec"],
+        &value["status"],
+    );
+    let services = services(&deployment.namespace, &spec["template"]["metadata"]["labels"], view);
+    if let Some(state) = obstacle(spec, &services) {
+        return Some((state, None));
+    }
+    let nodes = Nodes::read(&services, view);
+    let awake = if nodes.are_reporting { ACTIVE } else { NODE_SILENT };
+    let is_rolled_out = ["replicas", "updatedReplicas", "availableReplicas"]
+        .iter()
+        .all(|count| status[count] == spec["replicas"]);
+    let (since, mut timer) = (
+        condition(&value, CONDITION).and_then(|one| time(&one["lastUpdateTime"])),
+        Plan::nothing(),
+    );
+    let mut has_lasted = |seconds| timer.has_passed(since, seconds, now);
+    let state = match marking_state(&value) {
+        // A change is rolled out at once, so that its author learns whether it works.
+        _ if number(status, "observedGeneration") != deployment.generation || nodes.has_older_agent => awake,
+        Some(IDLE) if is_stopped && !nodes.want => IDLE,
+        // Opening the Services now would send requests to pods that are about to be deleted.
+        Some(IDLE) if !is_stopped && !has_lasted(STEP_SECONDS_MAX) => IDLE,
+        _ if nodes.want || !nodes.are_reporting => awake,
+        Some(DRAINING) if nodes.are_idle && nodes.are_closed => IDLE,
+        Some(DRAINING) if !has_lasted(STEP_SECONDS_MAX) => DRAINING,
+        Some(ACTIVE) if nodes.are_idle && is_rolled_out && has_lasted(idle_seconds) => DRAINING,
+        _ => awake,
+    };
+    Some((state, timer.requeue_after))
+}
+
+/// Returns why requests could not start the pods again.
+fn obstacle(spec: &Value, services: &[Arc<Object>]) -> Option<State> {
+    use trierarch_api::json::items;
+    let pod = &spec["template"]["spec"];
+    let mut ports = items(pod, "containers").flat_map(|container| items(container, "ports"));
+    let is_unsupported = |service: &Arc<Object>| {
+        let value = service.value();
+        service_pods::is_headless(&value)
+            || ["externalTrafficPolicy", "internalTrafficPolicy"]
+                .iter()
+                .any(|policy| value["spec"][policy] == "Local")
+            || service.labels.contains_key("service.kubernetes.io/service-proxy-name")
+    };
+    if spec["replicas"] == 0 {
+        Some(NO_REPLICAS)
+    } else if pod["hostNetwork"] == true || ports.any(|port| number(port, "hostPort") > 0) {
+        Some(HOST_PORTS)
+    } else if services.is_empty() {
+        Some(NO_SERVICE)
+    } else {
+        services.iter().any(is_unsupported).then_some(UNSUPPORTED_SERVICE)
+    }
+}
+
+/// What the nodes report about the current slices of some Services.
+struct Nodes {
+    are_reporting: bool,
+    /// A ready node would refuse requests instead of holding them.
+    has_older_agent: bool,
+    are_idle: bool,
+    are_closed: bool,
+    want: bool,
+}
+
+impl Nodes {
+    fn read(services: &[Arc<Object>], view: &dyn Snapshot) -> Self {
+        let newest = Vec::from_iter(services.iter().filter_map(|service| {
+            let term = IndexTerm::Service(service.name.clone());
+            (view
+                .by_term(&ENDPOINT_SLICES, Some(&service.namespace), &term)
+                .into_iter())
+            .filter(|slice| slice.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER))
+            .filter(|slice| slice.value()["addressType"] == "IPv4")
+            .max_by_key(|slice| slice.resource_version)
+        }));
+        let mut marks = newest.iter().map(|slice| Mark::parse(slice.labels.get(AFTER)?));
+        let all = view.list(&NODES, None);
+        let mut nodes = Self {
+            are_reporting: !all.is_empty(),
+            has_older_agent: false,
+            are_idle: newest.len() == services.len(),
+            are_closed: marks.all(|mark| mark.is_some_and(|mark| mark.is_closed)),
+            want: false,
+        };
+        for node in all {
+            let is_ready = is_ready(&node.value());
+            let lease = view.get(&LEASES, LEASE_NAMESPACE, &node.name);
+            if let Some(Some(report)) = lease.as_deref().map(report).as_deref() {
+                nodes.are_reporting &= is_ready;
+                nodes.are_idle &= newest.iter().all(|slice| report.idle.contains(&slice.resource_version));
+                nodes.want |= newest
+                    .iter()
+                    .any(|slice| report.wanted.contains(&slice.resource_version));
+            } else {
+                nodes.are_reporting = false;
+                nodes.has_older_agent |= is_ready && lease.is_some();
+            }
+        }
+        nodes
+    }
+}

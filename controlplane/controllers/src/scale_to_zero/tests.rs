@@ -1,0 +1,220 @@
+//! Runs the real controllers and the nodes' [`Usage`] in a seeded order, with requests that race the scale-down.
+
+use serde_json::json;
+use trierarch_api::json::items;
+use trierarch_api::scale_to_zero::{Slices, Usage};
+
+use super::*;
+use crate::deployment::DeploymentController;
+use crate::endpoint_slice::EndpointSliceController;
+use crate::replica_set::{Flavour, ReplicaController};
+use crate::resources::PODS;
+use crate::world::{World, owner, version};
+
+/// The number of different values for [`Simulation::step`].
+const STEPS: usize = 11;
+
+#[derive(Default)]
+struct Node {
+    usage: Usage,
+    report: Report,
+    /// The pod that gets new requests.
+    route: Option<String>,
+    is_holding: bool,
+    /// The pod that serves a request.
+    in_flight: Option<String>,
+}
+
+struct Simulation {
+    controllers: [World; 3],
+    deployment: ObjectKey,
+    nodes: [Node; 2],
+    now: Duration,
+}
+
+impl Simulation {
+    fn new() -> Self {
+        let world = World::new(DeploymentController);
+        for name in 0..2 {
+            world.put(&format!("v1 Node n{name}"), json!({"status": ready("True")}));
+            world.put(
+                &format!("coordination.k8s.io/v1 Lease n{name}"),
+                json!({"metadata": {"namespace": LEASE_NAMESPACE}}),
+            );
+        }
+        world.put(
+            "v1 Service a",
+            json!({"spec": {"selector": {"app": "a"}, "ports": [{"port": 80}]}}),
+        );
+        let deployment = world.put("apps/v1 Deployment a", owner("Always", json!({})));
+        world.edit(&deployment, json!({"metadata": {"annotations": {AFTER: "1s"}}}));
+        let sets = World::with_cluster(Arc::clone(&world.cluster), ReplicaController::new(Flavour::ReplicaSet));
+        let slices = World::with_cluster(Arc::clone(&world.cluster), EndpointSliceController);
+        Self {
+            controllers: [world, sets, slices],
+            deployment,
+            nodes: Default::default(),
+            now: Duration::ZERO,
+        }
+    }
+
+    fn step(&mut self, step: usize) {
+        let (cluster, node, now) = (&self.controllers[0].cluster, &mut self.nodes[step % 2], self.now);
+        match step {
+            0 => cluster.apply(self.controllers[0].decide(&self.deployment)).unwrap(),
+            1 | 2 => self.controllers[step].settle(),
+            3 => {
+                for pod in cluster.list(&PODS).iter().filter(|pod| !pod.pod().is_ready) {
+                    cluster.set_status(
+                        &pod.key(),
+                        json!({"podIP": "10.0.0.1", "conditions": ready("True")["conditions"]}),
+                    );
+                }
+            }
+            4 => {
+                self.now += Duration::from_millis(400);
+                cluster.advance(Duration::from_millis(400));
+            }
+            5 | 6 => {
+                let Some(slice) = cluster.list(&ENDPOINT_SLICES).pop() else {
+                    return;
+                };
+                let (mark, value) = (Mark::parse(&slice.labels[AFTER]).unwrap(), slice.value());
+                let pod = items(&value, "endpoints")
+                    .next()
+                    .map(|one| str_field(&one["targetRef"], "uid").to_owned());
+                node.usage.applied(
+                    Slices {
+                        mark,
+                        revision: slice.resource_version,
+                        has_endpoints: pod.is_some(),
+                    },
+                    now,
+                );
+                node.route = pod.filter(|_| !mark.is_closed);
+            }
+            7 | 8 => {
+                if node.is_holding || node.in_flight.is_some() {
+                    node.usage.used(Duration::ZERO, now);
+                }
+                node.usage.checked(now);
+                node.report = Report::default();
+                node.usage.report(&mut node.report, now);
+            }
+            _ => {
+                let (key, report) = (lease(step % 2), json!(node.report).to_string());
+                cluster.change(&key, |lease| lease["metadata"]["annotations"][REPORT] = report.into());
+            }
+        }
+        for node in &mut self.nodes {
+            if node.is_holding && node.route.is_some() {
+                (node.is_holding, node.in_flight) = (false, node.route.clone());
+            }
+        }
+    }
+
+    /// Runs all steps but `skipped` in turn, and returns whether the Deployment reaches the state.
+    fn reaches(&mut self, state: State, pods: usize, skipped: &[usize]) -> bool {
+        (0..20).any(|_| {
+            (0..STEPS)
+                .filter(|step| !skipped.contains(step))
+                .for_each(|step| self.step(step));
+            self.reason() == state.0 && self.controllers[0].cluster.list(&PODS).len() == pods
+        })
+    }
+
+    fn reason(&self) -> String {
+        let value = self.controllers[0].object(&self.deployment).value();
+        condition(&value, CONDITION)
+            .map_or("", |one| str_field(one, "reason"))
+            .to_owned()
+    }
+}
+
+fn ready(status: &str) -> Value {
+    json!({"conditions": [{"type": "Ready", "status": status}]})
+}
+
+fn lease(node: usize) -> ObjectKey {
+    ObjectKey::new(LEASES, LEASE_NAMESPACE, &format!("n{node}"))
+}
+
+#[test]
+fn no_request_is_lost_in_the_race_with_scaling_down() {
+    let mut raced = BTreeSet::new();
+    for seed in 0..12_u64 {
+        let (mut simulation, mut state) = (Simulation::new(), seed);
+        let mut below = |end: usize| {
+            state = state
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1_442_695_040_888_963_407);
+            usize::try_from(state >> 33).unwrap() % end
+        };
+        for _ in 0..1500 {
+            simulation.step(below(STEPS));
+            let (reason, pods) = (simulation.reason(), simulation.controllers[0].cluster.list(&PODS));
+            for node in &mut simulation.nodes {
+                let is_served = node
+                    .in_flight
+                    .iter()
+                    .all(|uid| pods.iter().any(|pod| pod.uid.0 == *uid));
+                assert!(is_served, "seed {seed}: a request has lost its pod");
+                node.in_flight.take_if(|_| below(40) == 0);
+                if below(if reason == ACTIVE.0 { 500 } else { 80 }) == 0 {
+                    node.is_holding = true;
+                    raced.insert((reason.clone(), pods.len()));
+                }
+            }
+        }
+        simulation.nodes.iter_mut().for_each(|node| node.is_holding = true);
+        (0..STEPS * 10).for_each(|step| simulation.step(step % STEPS));
+        assert!(
+            simulation.nodes.iter().all(|node| !node.is_holding),
+            "seed {seed}: a request is still held"
+        );
+    }
+    for (state, pods) in [(DRAINING, 1), (IDLE, 1), (IDLE, 0)] {
+        assert!(raced.contains(&(state.0.to_owned(), pods)), "{raced:?}");
+    }
+}
+
+#[test]
+fn a_silent_node_is_not_idle() {
+    let mut simulation = Simulation::new();
+    assert!(!simulation.reaches(DRAINING, 1, &[9]) && simulation.reason() == NODE_SILENT.0);
+    assert!(simulation.reaches(DRAINING, 1, &[2]) && !simulation.reaches(IDLE, 0, &[9]));
+    simulation.controllers[0].wait(15);
+    assert_eq!(simulation.reason(), ACTIVE.0);
+}
+
+#[test]
+fn changes_wake_a_deployment_unless_it_has_no_replicas() {
+    let [deployment, service] = [DEPLOYMENTS, SERVICES].map(|resource| ObjectKey::new(resource, "default", "a"));
+    let without = |annotation: &str| json!({"metadata": {"annotations": {annotation: null}}});
+    for (key, patch, state, pods) in [
+        (&deployment, version("2"), ACTIVE, 1),
+        (&deployment, json!({"spec": {"replicas": 3}}), ACTIVE, 3),
+        (&deployment, json!({"spec": {"replicas": 0}}), NO_REPLICAS, 0),
+        (
+            &deployment,
+            json!({"spec": {"template": {"spec": {"hostNetwork": true}}}}),
+            HOST_PORTS,
+            1,
+        ),
+        (&deployment, without(AFTER), State("", ""), 1),
+        (&service, json!({"spec": {"selector": {"app": "b"}}}), NO_SERVICE, 1),
+        (&service, json!({"spec": {"clusterIP": "None"}}), UNSUPPORTED_SERVICE, 1),
+        (&lease(0), without(REPORT), NODE_SILENT, 1),
+        (
+            &ObjectKey::new(NODES, "", "n0"),
+            json!({"status": ready("Unknown")}),
+            IDLE,
+            0,
+        ),
+    ] {
+        let mut simulation = Simulation::new();
+        assert!(simulation.reaches(IDLE, 0, &[]));
+        simulation.controllers[0].edit(key, patch);
+        assert!(simulation.reaches(state, pods, &[5, 6, 9, 10]), "{state:?}");
+    }
+}

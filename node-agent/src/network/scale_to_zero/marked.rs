@@ -1,0 +1,148 @@
+//! Decides which Services scale to zero, and which of their endpoints get requests.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::{Pod, Service as ApiService};
+use k8s_openapi::api::discovery::v1::EndpointSlice;
+use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use trierarch_api::scale_to_zero::{AFTER, Mark, Slices};
+use trierarch_client::reflector::Reflected;
+use trierarch_network::{Service, ServiceKey, ServiceSnapshot, hold};
+
+/// The Services whose slices have a mark.
+pub(crate) struct Marked {
+    services: BTreeMap<ServiceKey, Slices>,
+    node_ip: std::net::Ipv4Addr,
+}
+
+/// The marked Services by `NAMESPACE/NAME`, as the Service rules have them.
+#[derive(Clone, Default, PartialEq)]
+pub(super) struct Applied {
+    pub(super) services: BTreeMap<String, (Slices, Arc<Service>)>,
+    /// The table that holds their packets, unless it could not be loaded.
+    pub(super) table: Option<hold::Table>,
+    pub(super) node_ports: BTreeSet<u16>,
+}
+
+fn mark_of(slice: &EndpointSlice) -> Option<(ServiceKey, Mark)> {
+    let labels = slice.metadata.labels.as_ref()?;
+    let mark = Mark::parse(labels.get(AFTER)?)?;
+    let is_managed = labels.get("endpointslice.kubernetes.io/managed-by")? == "endpointslice-controller.k8s.io";
+    let key = ServiceKey::new(
+        slice.metadata.namespace.as_ref()?,
+        labels.get("kubernetes.io/service-name")?,
+    );
+    (is_managed && slice.address_type == "IPv4").then_some((key, mark))
+}
+
+impl Marked {
+    pub(crate) fn read(slices: &Reflected<EndpointSlice>, node_ip: std::net::Ipv4Addr) -> Self {
+        let mut services = BTreeMap::<_, Slices>::new();
+        for slice in slices.values() {
+            let Some((key, mark)) = mark_of(slice) else { continue };
+            let revision = slice
+                .metadata
+                .resource_version
+                .as_ref()
+                .and_then(|text| text.parse().ok());
+            let mut conditions = slice
+                .endpoints
+                .iter()
+                .flatten()
+                .filter_map(|one| one.conditions.as_ref());
+            let all = services.entry(key).or_default();
+            (all.mark, all.revision) = (all.mark.merge(mark), all.revision.max(revision.unwrap_or(0)));
+            all.has_endpoints |= conditions.any(|one| one.serving == Some(true) && one.terminating != Some(true));
+        }
+        Self { services, node_ip }
+    }
+
+    pub(crate) fn contains(&self, service: &ServiceKey) -> bool {
+        self.services.contains_key(service)
+    }
+
+    pub(super) fn table(&self, rules: &ServiceSnapshot) -> hold::Table {
+        let mut table = hold::Table::default();
+        for (key, service) in self.services.keys().filter_map(|key| rules.services.get_key_value(key)) {
+            for port in &service.ports {
+                let addresses = [&service.cluster_ips, &service.external_ips, &service.load_balancer_ips];
+                let targets = addresses.into_iter().flatten().map(|address| (*address, port.port));
+                for (address, number) in targets.chain(port.node_port.map(|number| (self.node_ip, number))) {
+                    table.0.insert((address, port.protocol, number), key.to_string());
+                }
+            }
+        }
+        table
+    }
+
+    /// Removes the endpoints that must get no request. A port that is left without any gets no Service rule, not even
+    /// a refusal, so that its packets reach the table that holds them.
+    pub(super) fn restrict(
+        &self,
+        reopened: &[u64],
+        can_hold: bool,
+        proxy: &mut Arc<ServiceSnapshot>,
+        rules: &mut Arc<ServiceSnapshot>,
+    ) -> Applied {
+        let mut applied = Applied {
+            table: can_hold.then(|| self.table(rules)),
+            ..Applied::default()
+        };
+        for (key, slices) in &self.services {
+            let is_open = !slices.mark.is_closed || reopened.contains(&slices.revision);
+            let restrict = |service: &mut Service| {
+                service.scales_to_zero = true;
+                for port in &mut service.ports {
+                    port.endpoints
+                        .retain(|endpoint| is_open && endpoint.serving && !endpoint.terminating);
+                }
+            };
+            if let Some(service) = Arc::make_mut(proxy).services.get_mut(key) {
+                restrict(Arc::make_mut(service));
+            }
+            if let Some(service) = Arc::make_mut(rules).services.get_mut(key) {
+                applied
+                    .node_ports
+                    .extend(service.ports.iter().filter_map(|port| port.node_port));
+                if can_hold {
+                    restrict(Arc::make_mut(service));
+                    Arc::make_mut(service).ports.retain(|port| !port.endpoints.is_empty());
+                }
+                applied.services.insert(key.to_string(), (*slices, Arc::clone(service)));
+            }
+        }
+        applied
+    }
+}
+
+/// Returns the TCP ports of a pod to which marked Services send requests.
+pub(crate) fn target_ports(pod: &Pod, services: &Reflected<ApiService>, slices: &Reflected<EndpointSlice>) -> Vec<u16> {
+    let has_label =
+        |(name, value): (&String, &String)| pod.metadata.labels.iter().any(|all| all.get(name) == Some(value));
+    let declared = || {
+        pod.spec
+            .iter()
+            .flat_map(|spec| &spec.containers)
+            .flat_map(|one| one.ports.iter().flatten())
+    };
+    (slices
+        .values()
+        .filter(|slice| slice.metadata.namespace == pod.metadata.namespace))
+    .filter_map(|slice| mark_of(slice))
+    .filter_map(|(key, _)| services.get(&(key.namespace, key.name))?.spec.as_ref())
+    .filter(|spec| {
+        spec.selector
+            .as_ref()
+            .is_some_and(|selector| selector.iter().all(has_label))
+    })
+    .flat_map(|spec| spec.ports.iter().flatten())
+    .filter(|port| port.protocol.as_deref() == Some("TCP"))
+    .filter_map(|port| match port.target_port.as_ref()? {
+        IntOrString::Int(number) => Some(*number),
+        IntOrString::String(name) => Some(declared().find(|one| one.name.as_ref() == Some(name))?.container_port),
+    })
+    .filter_map(|number| number.try_into().ok())
+    .take(16)
+    .collect()
+}

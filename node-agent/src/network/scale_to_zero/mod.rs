@@ -1,0 +1,74 @@
+//! The node's part of [scale to zero](trierarch_api::scale_to_zero): holds the requests for marked Services that have
+//! no usable endpoint, and reports the use of these Services in the node's Lease.
+
+mod ledger;
+mod marked;
+mod monitor;
+
+use std::sync::Arc;
+
+use tokio::sync::watch;
+use trierarch_network::{ServiceSnapshot, hold};
+
+use self::marked::Applied;
+pub(crate) use self::marked::{Marked, target_ports};
+use crate::context::NodeContext;
+use crate::task::{self, Task};
+
+pub(super) struct ScaleToZero {
+    /// The kernel's table, if it is known.
+    table: Option<hold::Table>,
+    prepared: Applied,
+    applied: watch::Sender<Applied>,
+    /// The revisions of the closed Services that the leader did not open in time.
+    reopened: watch::Receiver<Vec<u64>>,
+    _monitor: Task,
+}
+
+impl ScaleToZero {
+    pub(super) fn start(context: Arc<NodeContext>) -> Self {
+        let (applied, reopened) = (watch::Sender::default(), watch::Sender::default());
+        Self {
+            table: None,
+            prepared: Applied::default(),
+            reopened: reopened.subscribe(),
+            _monitor: Task::spawn(monitor::run(context, applied.subscribe(), reopened)),
+            applied,
+        }
+    }
+
+    /// Starts holding packets for the marked Services, and adjusts the inputs of the proxy and of the Service rules.
+    pub(super) async fn prepare(
+        &mut self,
+        marked: Marked,
+        proxy: &mut Arc<ServiceSnapshot>,
+        rules: &mut Arc<ServiceSnapshot>,
+    ) {
+        let table = marked.table(rules);
+        if self.table.as_ref() != Some(&table) {
+            let loaded = task::spawn_blocking(move || table.load().map(|()| table)).await;
+            self.table = loaded.ok().and_then(|loaded| {
+                loaded
+                    .inspect_err(|error| tracing::warn!(%error, "Could not load the rules for scale to zero"))
+                    .ok()
+            });
+        }
+        self.prepared = marked.restrict(&self.reopened.borrow_and_update(), self.table.is_some(), proxy, rules);
+    }
+
+    /// Records that the Service rules and the proxy have been updated.
+    pub(super) fn applied(&mut self) {
+        if *self.applied.borrow() != self.prepared {
+            self.applied.send_replace(self.prepared.clone());
+        }
+    }
+
+    /// Returns when [`Self::prepare`] must be called although no Service has changed.
+    pub(super) async fn changed(&mut self) {
+        tokio::select! {
+            Ok(()) = self.reopened.changed() => {}
+            () = tokio::time::sleep(std::time::Duration::from_secs(10)), if self.table.is_none() => {}
+            else => std::future::pending().await,
+        }
+    }
+}
