@@ -56,6 +56,7 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
         // Files that pods see must have the modes that Kubernetes specifies, regardless of the umask that the agent
         // inherited.
         umask(Mode::S_IWGRP | Mode::S_IWOTH);
+        let announcer = crate::network::floating::resume(&config.data_dir).await;
         // Errors are ignored: unreachable masters must not prevent the node from starting.
         if let Ok(Some(address)) = name::other_holder(&config.client, &config.node_name, config.node_ip).await {
             return Err(AgentError::NameTaken {
@@ -166,7 +167,7 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
                 Arc::clone(&context.node),
                 pods.clone(),
             )),
-            Task::spawn(announce_addresses(Arc::clone(&context))),
+            Task::spawn(announce_addresses(Arc::clone(&context), announcer)),
             Task::spawn(failover(Arc::clone(&context), pods.clone())),
             Task::spawn(storage::built_in::reconcile(Arc::clone(&context.storage))),
             Task::spawn(storage::csi::run(Arc::clone(&context.storage))),
@@ -185,8 +186,8 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
     })
 }
 
-async fn announce_addresses(context: Arc<Context>) {
-    crate::network::floating::announce(&context.node, context.shutdown.closed()).await;
+async fn announce_addresses(context: Arc<Context>, engine: trierarch_network::floating::Floating) {
+    crate::network::floating::announce(&context.node, engine, context.shutdown.closed()).await;
 }
 
 /// Runs the agent's part of automatic failover. It needs no master, so an agent that restarts during an outage still

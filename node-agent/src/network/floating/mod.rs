@@ -48,13 +48,22 @@ pub(super) fn rules_updated(context: &NodeContext, owners: Option<Owners>) {
     });
 }
 
-/// Competes for addresses until `shutdown` completes, and then hands them over.
-pub(crate) async fn announce(context: &Arc<NodeContext>, shutdown: impl Future<Output = ()>) {
+/// Starts the engine with the previous agent's addresses. Call it before anything that waits for a master.
+pub(crate) async fn resume(data_dir: &std::path::Path) -> Floating {
     let engine = Floating::new(Config {
         group: "services".to_owned(),
         assign: false,
-        state_file: Some(context.config.data_dir.join("floating.json")),
+        state_file: Some(data_dir.join("floating.json")),
     });
+    // The previous agent's rules keep working, also while no master is reachable.
+    if data_dir.join(MARKER).exists() && task::spawn_blocking(unserved::is_loaded).await.unwrap_or(false) {
+        engine.resume();
+    }
+    engine
+}
+
+/// Competes for addresses until `shutdown` completes, and then hands them over.
+pub(crate) async fn announce(context: &Arc<NodeContext>, engine: Floating, shutdown: impl Future<Output = ()>) {
     let is_isolated = watch::Sender::new(false);
     tokio::select! {
         () = shutdown => {}
@@ -67,10 +76,6 @@ pub(crate) async fn announce(context: &Arc<NodeContext>, shutdown: impl Future<O
 async fn compete(context: &NodeContext, engine: &Floating, mut is_isolated: watch::Receiver<bool>) {
     let (config, marker) = (&context.config, context.config.data_dir.join(MARKER));
     let mut rejected = (!marker.exists()).then(Vec::new);
-    // The previous agent's rules keep working, also while no master is reachable.
-    if rejected.is_none() && task::spawn_blocking(unserved::is_loaded).await.unwrap_or(false) {
-        engine.resume();
-    }
     let (mut rules, mut nodes, mut status) = (context.floating.subscribe(), context.nodes.changes(), engine.status());
     let _the_senders_outlive_this = context.network.clone().wait_for(Option::is_some).await.is_ok()
         && rules.wait_for(|rules| rules.owners.is_some()).await.is_ok();
