@@ -193,9 +193,11 @@ impl CliCommand {
         match self {
             // an unreachable peer would be logged at every heartbeat, and a client that closes its watch is not an
             // error
-            Self::Server(_) | Self::Agent(_) | Self::Supervise(_) | Self::NodeInit(_) | Self::NodeIngress { .. } => {
+            Self::Server(_) | Self::Agent(_) | Self::Supervise(_) | Self::NodeInit(_) => {
                 "info,openraft=warn,openraft::core::heartbeat=error,actix_server=warn,actix_http=error,h2=warn"
             }
+            // any client can make rustls warn, for example by sending an IP address as the server name
+            Self::NodeIngress { .. } => "info,h2=warn,rustls=error",
             // missing kernel features are logged by the long-running components, not again by every command
             _ => "warn,trierarch_runtime=error",
         }

@@ -85,6 +85,14 @@ impl<'a> Gateway<'a> {
             .filter(|listener| self.rejection.is_none() && listener.rejection.is_none())
     }
 
+    /// Returns the port and host name of each rejected listener. Its requests must not reach a less specific listener,
+    /// because it may have been rejected for a restriction that cannot be enforced.
+    pub fn closed_hostnames(&self) -> impl Iterator<Item = (u16, &'a str)> {
+        (self.declared.iter())
+            .filter(|listener| listener.rejection.is_some() && !listener.hostname.is_empty())
+            .map(|listener| (listener.port, listener.hostname))
+    }
+
     pub(crate) fn requested_addresses(&self) -> impl Iterator<Item = &'a str> {
         let values = items(&self.object["spec"], "addresses").map(|address| str_field(address, "value"));
         values.filter(|value| !value.is_empty())

@@ -21,6 +21,8 @@ pub(crate) struct Client {
 
 pub(crate) struct Entrance {
     pub(crate) destination: SocketAddr,
+    /// The gateway that had the destination when the connection was accepted.
+    pub(crate) gateway: Arc<str>,
     /// `None` without TLS, and empty if the client sent no name.
     pub(crate) server_name: Option<String>,
 }

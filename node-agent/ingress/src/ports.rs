@@ -5,9 +5,12 @@ use std::net::SocketAddr;
 
 use serde::{Deserialize, Serialize};
 
-/// The listeners that share a port of one gateway. Either all of them use TLS, or none does.
+/// The listeners that share a port of one gateway. If any of them uses TLS, those without TLS refuse their names.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct Port {
+    /// Identifies the gateway. Open connections do not follow their destination to another gateway, whose network rules
+    /// might not have admitted them.
+    pub gateway: String,
     /// The original destinations. An unspecified IP address matches if no port has the exact destination.
     pub destinations: Vec<SocketAddr>,
     /// The port number in redirects.

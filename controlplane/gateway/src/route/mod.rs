@@ -184,6 +184,10 @@ impl<'a, 'b> RouteReader<'a, 'b> {
             .entry(service)
             .or_insert_with(|| self.lookup.service(service));
         let spec = &object.as_ref().ok_or_else(|| not_found("does not exist"))?["spec"];
+        if route.kind == RouteKind::Tls && spec["type"] == "ExternalName" {
+            let message = format!("a TLSRoute cannot use Service {service}, because its type is ExternalName");
+            return Err(Problem::new("UnsupportedProtocol", message));
+        }
         let port = fields::port(&reference["port"]).ok_or_else(no_port)?;
         let entry = items(spec, "ports")
             .find(|entry| entry["port"] == port && text_or(entry, "protocol", "TCP") == "TCP")

@@ -127,3 +127,24 @@ fn a_service_follows_its_gateway_and_keeps_foreign_fields() {
         assert!(trierarch_api::names::dns1035_label(&service_name(name)).is_empty());
     }
 }
+
+#[test]
+fn a_rejected_listener_closes_its_host_name() {
+    let mut world = World::new();
+    world.set(GATEWAY, "spec.listeners.1.hostname", "a.test");
+    world.set(GATEWAY, "spec.listeners.1.tls.frontendValidation", json!({}));
+    assert_eq!(
+        Vec::from_iter(world.resolve().gateways[0].closed_hostnames()),
+        [(443, "a.test")]
+    );
+}
+
+#[test]
+fn a_tls_route_cannot_use_an_external_name() {
+    let (mut world, stream) = (World::new(), "tlsroutes/app/stream");
+    world.set("services/app/web", "spec.type", "ExternalName");
+    world.add(stream, world.stored[ROUTE].clone());
+    world.settle("second");
+    assert!(faults(&world, &[ROUTE]).is_empty());
+    assert!(faults(&world, &[stream]).contains(&"UnsupportedProtocol".into()));
+}

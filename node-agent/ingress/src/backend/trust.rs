@@ -1,5 +1,6 @@
 //! Decides which certificates a backend may present.
 
+use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
 
 use rustls::CertificateError::{NotValidForName, NotValidForNameContext};
@@ -10,6 +11,7 @@ use trierarch_tls::{AnyServer, Verifier, pem};
 use x509_parser::extensions::GeneralName;
 
 use super::endpoint::Connectors;
+use crate::cache::Cache;
 use crate::options::BackendTls;
 use crate::routes::wildcard_of;
 
@@ -17,32 +19,59 @@ static SYSTEM: LazyLock<Verifier> = LazyLock::new(|| Verifier::new(Vec::new()).w
 
 /// The default accepts any certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Trust {
-    authorities: Option<String>,
+struct Trust {
+    /// The address of the listed CAs, which the connectors keep alive.
+    authorities: Option<usize>,
     has_system_roots: bool,
     dns_names: Vec<String>,
     uris: Vec<String>,
 }
 
 #[derive(Debug)]
-struct Check(Verifier, Trust);
+struct Check(Arc<Verifier>, Trust);
 
-impl Trust {
-    pub(super) fn new(tls: &BackendTls, files: &[String]) -> Self {
-        Self {
-            authorities: tls.authorities.map(|file| files.get(file).cloned().unwrap_or_default()),
+/// The connectors of a table. Each CA file is hashed, parsed and stored once, however many backends use it.
+#[derive(Default)]
+pub(super) struct ConnectorCache {
+    by_position: HashMap<usize, Arc<Verifier>>,
+    by_content: Cache<String, Arc<Verifier>>,
+    connectors: Cache<Trust, Connectors>,
+}
+
+impl ConnectorCache {
+    pub(super) fn get(&mut self, tls: &BackendTls, files: &[String]) -> Connectors {
+        let load = |position: &usize| {
+            let text = files.get(*position).cloned().unwrap_or_default();
+            self.by_content
+                .get(&text, || Arc::new(Verifier::new(pem::certificates(text.as_bytes()))))
+        };
+        let listed = tls
+            .authorities
+            .map(|position| Arc::clone(self.by_position.entry(position).or_insert_with_key(load)));
+        let trust = Trust {
+            authorities: listed.as_ref().map(|listed| Arc::as_ptr(listed).addr()),
             has_system_roots: tls.trusts_system_roots,
             dns_names: tls.dns_names.clone(),
             uris: tls.uris.clone(),
-        }
+        };
+        self.connectors.get(&trust, || trust.connectors(listed))
     }
 
-    pub(super) fn connectors(&self) -> Connectors {
+    /// Must be called after each table.
+    pub(super) fn forget_unused(&mut self) {
+        self.by_position.clear();
+        self.by_content.forget_unused();
+        self.connectors.forget_unused();
+    }
+}
+
+impl Trust {
+    fn connectors(&self, listed: Option<Arc<Verifier>>) -> Connectors {
         let http1 = trierarch_tls::client_config(if *self == Self::default() {
             Arc::new(AnyServer)
         } else {
-            let listed = pem::certificates(self.authorities.as_deref().unwrap_or_default().as_bytes());
-            Arc::new(Check(Verifier::new(listed), self.clone()))
+            let listed = listed.unwrap_or_else(|| Arc::new(Verifier::new(Vec::new())));
+            Arc::new(Check(listed, self.clone()))
         });
         let mut http2 = http1.clone();
         http2.alpn_protocols = vec![b"h2".to_vec()];
@@ -93,4 +122,29 @@ impl ServerCertVerifier for Check {
     }
 
     trierarch_tls::signature_methods!();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn policies_share_a_file_and_connectors_last_until_its_content_changes() {
+        let mut cache = ConnectorCache::default();
+        let [first, same, changed] = ["a", "a", "b"].map(|content| {
+            let [connectors, _] = ["x:1", "x:2"].map(|uri| {
+                let tls = BackendTls {
+                    authorities: Some(0),
+                    uris: vec![uri.into()],
+                    ..BackendTls::default()
+                };
+                cache.get(&tls, &[content.into()])
+            });
+            // The two maps and the two policies.
+            assert_eq!(Arc::strong_count(&cache.by_position[&0]), 4);
+            cache.forget_unused();
+            connectors
+        });
+        assert!(Arc::ptr_eq(&first, &same) && !Arc::ptr_eq(&first, &changed));
+    }
 }

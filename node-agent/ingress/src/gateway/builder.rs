@@ -1,7 +1,6 @@
 //! Compiles the ports of a table, and reuses the patterns, keys and TLS sessions of the previous one.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::hash::Hash;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -14,6 +13,7 @@ use super::names::Names;
 use super::rule_set::RuleSet;
 use super::{Listener, Port, Ports};
 use crate::backend::{MirrorBudget, Upstream};
+use crate::cache::Cache;
 use crate::certificates::{self, ParsedKeyPair};
 use crate::headers;
 use crate::ports::{self, Match, PathMatch, Protocol, Rule};
@@ -22,8 +22,9 @@ use crate::table::{KeyPair, Table};
 use crate::telemetry::Telemetry;
 
 /// The limit for the indexes of one namespace, which can grow with the product of listeners, host names and matches.
-const INDEX_BYTES_PER_NAMESPACE_MAX: usize = 128 << 20;
-/// The same as the limit that the status of routes reports.
+/// Further matches are compared one by one.
+const INDEX_BYTES_PER_NAMESPACE_MAX: usize = if cfg!(test) { 1 << 20 } else { 128 << 20 };
+/// At least the limit that the status of routes reports.
 const PATTERNS_PER_NAMESPACE_MAX: usize = 1024;
 static EVERY_REQUEST: Match = Match {
     path: PathMatch::Prefix(String::new()),
@@ -41,9 +42,6 @@ pub(crate) struct Builder {
     mirror_budgets: Cache<String, MirrorBudget>,
 }
 
-/// The values that the current table has used, and the remaining ones of the previous table.
-struct Cache<K, V>(HashMap<K, V>, HashMap<K, V>);
-
 /// The state while one table is compiled.
 struct Compilation<'a> {
     builder: &'a mut Builder,
@@ -52,6 +50,8 @@ struct Compilation<'a> {
     rules: Vec<(&'a str, Vec<Arc<Matcher>>)>,
     /// Host names and listeners with the same rules share one set.
     sets: HashMap<Vec<Range<usize>>, Arc<RuleSet>>,
+    /// By position in the table, so that a large Secret is hashed once however many listeners use it.
+    keys: HashMap<usize, Option<Arc<ParsedKeyPair>>>,
     patterns_by_namespace: HashMap<&'a str, HashSet<String>>,
     bytes_by_namespace: HashMap<&'a str, usize>,
 }
@@ -63,6 +63,7 @@ impl Builder {
             table,
             rules: Vec::new(),
             sets: HashMap::new(),
+            keys: HashMap::new(),
             patterns_by_namespace: HashMap::new(),
             bytes_by_namespace: HashMap::new(),
         };
@@ -77,6 +78,7 @@ impl Builder {
                 .iter()
                 .map(|listener| (&*listener.hostname, compilation.listener(listener)));
             let compiled = Arc::new(Port {
+                gateway: port.gateway.as_str().into(),
                 number: port.number,
                 is_tls: port
                     .listeners
@@ -154,13 +156,8 @@ impl<'a> Compilation<'a> {
                 by_host.entry(name).or_default().push(attachment.rules.clone());
             }
         }
-        let Builder { keys, configs, .. } = self.builder;
-        let pairs = listener
-            .key_pairs
-            .iter()
-            .filter_map(|index| self.table.key_pairs.get(*index));
-        let keys =
-            Vec::from_iter(pairs.filter_map(|pair| keys.get(pair, || ParsedKeyPair::new(pair).ok().map(Arc::new))));
+        let keys = Vec::from_iter(listener.key_pairs.iter().filter_map(|index| self.key_pair(*index)));
+        let configs = &mut self.builder.configs;
         let is_http = listener.protocol == Protocol::Https;
         let identity = (keys.iter().map(|key| Arc::as_ptr(key).addr()).collect(), is_http);
         Listener {
@@ -168,6 +165,16 @@ impl<'a> Compilation<'a> {
             tls: configs.get(&identity, || certificates::listener_config(keys, is_http)),
             hosts: Names::new(by_host.into_iter().map(|(name, ranges)| (name, self.rule_set(ranges)))),
         }
+    }
+
+    fn key_pair(&mut self, index: usize) -> Option<Arc<ParsedKeyPair>> {
+        let pair = self.table.key_pairs.get(index)?;
+        let load = || {
+            self.builder
+                .keys
+                .get(pair, || ParsedKeyPair::new(pair).ok().map(Arc::new))
+        };
+        self.keys.entry(index).or_insert_with(load).clone()
     }
 
     fn rule_set(&mut self, ranges: Vec<Range<usize>>) -> Arc<RuleSet> {
@@ -179,35 +186,12 @@ impl<'a> Compilation<'a> {
                 .flatten()
             {
                 let bytes = self.bytes_by_namespace.entry(namespace).or_default();
-                if *bytes < INDEX_BYTES_PER_NAMESPACE_MAX {
-                    *bytes += matchers
-                        .iter()
-                        .map(|matcher| RuleSet::bytes_for(matcher))
-                        .sum::<usize>();
-                    all.extend_from_slice(matchers);
-                    if *bytes >= INDEX_BYTES_PER_NAMESPACE_MAX {
-                        tracing::warn!(namespace, "Skipped the routes that exceed a namespace's memory limit");
-                    }
+                for matcher in matchers {
+                    *bytes += RuleSet::bytes_for(matcher);
+                    all.push((Arc::clone(matcher), *bytes <= INDEX_BYTES_PER_NAMESPACE_MAX));
                 }
             }
             Arc::new(RuleSet::new(all))
         }))
-    }
-}
-
-impl<K, V> Default for Cache<K, V> {
-    fn default() -> Self {
-        Self(HashMap::new(), HashMap::new())
-    }
-}
-
-impl<K: Clone + Eq + Hash, V: Clone> Cache<K, V> {
-    fn get(&mut self, key: &K, create: impl FnOnce() -> V) -> V {
-        let reuse = || self.1.remove(key).unwrap_or_else(create);
-        self.0.entry(key.clone()).or_insert_with(reuse).clone()
-    }
-
-    fn forget_unused(&mut self) {
-        self.1 = std::mem::take(&mut self.0);
     }
 }

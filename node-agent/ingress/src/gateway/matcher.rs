@@ -137,6 +137,12 @@ impl Matcher {
         })
     }
 
+    /// Checks [`Self::key`] without an index.
+    pub(super) fn covers(&self, path: &[u8]) -> bool {
+        path.strip_prefix(&*self.key.0)
+            .is_some_and(|rest| self.key.1.allows(rest))
+    }
+
     /// Checks everything except [`Self::key`].
     pub(super) fn accepts(&self, subject: &Subject<'_>) -> bool {
         let holds = |(field, text): &(Field, Text)| {
@@ -167,7 +173,8 @@ impl<'a> Subject<'a> {
         self.spent_bytes.get() > BUDGET_BYTES
     }
 
-    fn spend(&self, bytes: usize) -> bool {
+    /// Returns whether the budget covers a comparison of this size.
+    pub(super) fn spend(&self, bytes: usize) -> bool {
         self.spent_bytes.set(self.spent_bytes.get() + bytes + COMPARISON_BYTES);
         !self.is_over_budget()
     }

@@ -35,6 +35,7 @@ pub(crate) struct Ports {
 }
 
 pub(crate) struct Port {
+    pub(crate) gateway: Arc<str>,
     number: u16,
     pub(crate) is_tls: bool,
     listeners: Names<Listener>,
@@ -55,12 +56,15 @@ impl Ports {
             .find_map(|key| self.by_destination.get(key))
     }
 
+    /// Returns the port of an open connection, unless its gateway has lost the destination.
+    pub(crate) fn port_of(&self, entrance: &Entrance) -> Option<&Arc<Port>> {
+        self.port(entrance.destination)
+            .filter(|port| port.gateway == entrance.gateway)
+    }
+
     /// Selects the rule and the backend for a request. Its connection may be older than the table.
     pub(crate) fn select(&self, entrance: &Entrance, host: &str, head: &Parts) -> Result<Selection, Failure> {
-        let (port, host) = (
-            self.port(entrance.destination).ok_or(Failure::Misdirected)?,
-            host_name(host),
-        );
+        let (port, host) = (self.port_of(entrance).ok_or(Failure::Misdirected)?, host_name(host));
         let listener = port.listener(&host).ok_or(Failure::NoRule)?;
         let is_own = match (&entrance.server_name, listener.protocol) {
             (None, Protocol::Http) => true,

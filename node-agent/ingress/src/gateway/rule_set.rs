@@ -17,18 +17,26 @@ pub(super) struct RuleSet {
     general: Index,
     by_header: HashMap<HeaderName, ByValue>,
     by_parameter: HashMap<Vec<u8>, ByValue>,
+    /// The matches for which their namespace had no index memory left.
+    unindexed: Vec<usize>,
 }
 
 type ByValue = HashMap<Vec<u8>, Index>;
 
 impl RuleSet {
-    pub(super) fn new(mut matchers: Vec<Arc<Matcher>>) -> Self {
-        matchers.sort_by_key(|matcher| Reverse(matcher.rank));
+    /// Takes each match with whether it may be indexed.
+    pub(super) fn new(mut matchers: Vec<(Arc<Matcher>, bool)>) -> Self {
+        matchers.sort_by_key(|(matcher, _)| Reverse(matcher.rank));
         let mut set = Self::default();
-        for (position, matcher) in matchers.iter().enumerate() {
-            set.index_for(matcher).insert(&matcher.key.0, matcher.key.1, position);
+        for (position, (matcher, is_indexed)) in matchers.into_iter().enumerate() {
+            if is_indexed {
+                set.index_for(&matcher).insert(&matcher.key.0, matcher.key.1, position);
+            } else {
+                set.unindexed.push(position);
+            }
+            set.matchers.push(matcher);
         }
-        Self { matchers, ..set }
+        set
     }
 
     fn index_for(&mut self, matcher: &Matcher) -> &mut Index {
@@ -57,9 +65,14 @@ impl RuleSet {
         self.matchers.first()
     }
 
+    /// The result is meaningless if the subject is over its budget afterwards.
     pub(super) fn find(&self, subject: &Subject<'_>) -> Option<&Matcher> {
-        let search =
-            |best, index: &Index| index.find(&subject.path, best, |position| self.matchers[position].accepts(subject));
+        let search = |best, index: &Index| {
+            if subject.is_over_budget() || !subject.spend(index.bytes_hashed_for(&subject.path)) {
+                return None;
+            }
+            index.find(&subject.path, best, |position| self.matchers[position].accepts(subject))
+        };
         let mut best = search(None, &self.general);
         if !self.by_header.is_empty() {
             best = (subject.head.headers.keys())
@@ -71,6 +84,10 @@ impl RuleSet {
                 .filter_map(|(name, value)| self.by_parameter.get(&**name)?.get(&**value))
                 .fold(best, search);
         }
-        Some(&self.matchers[best?])
+        let scanned = (self.unindexed.iter())
+            .take_while(|position| best.is_none_or(|best| **position < best) && subject.spend(0))
+            .map(|position| &*self.matchers[*position])
+            .find(|matcher| matcher.covers(&subject.path) && matcher.accepts(subject));
+        scanned.or_else(|| Some(&*self.matchers[best?]))
     }
 }

@@ -40,18 +40,21 @@ pub(super) struct Relay {
 
 pub(super) async fn open(mut socket: Lent, proxy: &Proxy) -> Option<Opened> {
     let destination = socket.original_destination().ok()?;
-    let entrance = |server_name| Entrance {
+    let (gateway, is_tls) =
+        (proxy.routes.load().ports.port(destination)).map(|port| (Arc::clone(&port.gateway), port.is_tls))?;
+    let mut entrance = Entrance {
         destination,
-        server_name,
+        gateway,
+        server_name: None,
     };
-    if !proxy.routes.load().ports.port(destination)?.is_tls {
-        return Some(Opened::Http(Either::Left(socket), entrance(None)));
+    if !is_tls {
+        return Some(Opened::Http(Either::Left(socket), entrance));
     }
     let (hello, received) = read_hello(&mut socket).await?;
     let server_name = headers::host_name(hello.client_hello().server_name().unwrap_or_default()).into_owned();
     let (config, action) = {
         let routes = proxy.routes.load();
-        let listener = routes.ports.port(destination)?.listener(&server_name)?;
+        let listener = routes.ports.port_of(&entrance)?.listener(&server_name)?;
         match listener.protocol {
             Protocol::Http => return None,
             Protocol::Https => (Some(listener.tls.clone()?), None),
@@ -76,7 +79,10 @@ pub(super) async fn open(mut socket: Lent, proxy: &Proxy) -> Option<Opened> {
             server_name,
             action,
         }),
-        None => Opened::Http(client, entrance(Some(server_name))),
+        None => {
+            entrance.server_name = Some(server_name);
+            Opened::Http(client, entrance)
+        }
     })
 }
 

@@ -26,6 +26,11 @@ impl Index {
         self.lengths.is_empty()
     }
 
+    /// Returns an upper bound for the work of [`Self::find`].
+    pub(crate) fn bytes_hashed_for(&self, path: &[u8]) -> usize {
+        self.lengths.iter().take_while(|length| **length <= path.len()).sum()
+    }
+
     /// Returns the lowest of `best` and the matching positions that `accepts` allows.
     pub(crate) fn find(&self, path: &[u8], mut best: Option<usize>, accepts: impl Fn(usize) -> bool) -> Option<usize> {
         for (key, rest) in self

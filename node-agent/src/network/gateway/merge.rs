@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use trierarch_api::json::at;
 use trierarch_ingress::ports::{Filter, Port};
 use trierarch_ingress::{KeyPair, Table};
 use trierarch_network::ingress_peer::GATEWAY_PORT;
@@ -69,6 +70,7 @@ impl Loaded {
                 .ports
                 .extend(gateway.ports.iter().filter_map(|(number, listeners)| {
                     Some(Port {
+                        gateway: at(&gateway.object, "/metadata/uid").to_owned(),
                         destinations: frontend?.destinations.get(number)?.clone(),
                         number: *number,
                         listeners: listeners.clone(),

@@ -68,6 +68,14 @@ impl Plan {
                 let converted = builder.listener(listener, &resolution.routes);
                 ports.entry(listener.port).or_default().push(converted);
             }
+            for (port, hostname) in gateway.closed_hostnames() {
+                if let Some(listeners) = ports.get_mut(&port) {
+                    listeners.push(Listener {
+                        hostname: hostname.to_ascii_lowercase(),
+                        ..Listener::default()
+                    });
+                }
+            }
             builder.plan.gateways.push(Gateway {
                 object: json!({"kind": "Gateway", "metadata": gateway.object["metadata"]}),
                 service: ServiceKey::new(gateway.name.namespace, model::service_name(gateway.name.name)),

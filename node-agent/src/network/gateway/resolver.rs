@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use trierarch_client::reflector::Reflected;
 use trierarch_client::{Client, Reflector};
-use trierarch_gateway::{Lookup, Name, Objects, RESOURCES};
+use trierarch_gateway::{CLASS_NAME, Lookup, Name, Objects, RESOURCES};
 
 use super::collection::Collection;
 use super::merge::Loaded;
@@ -117,7 +117,12 @@ impl Task {
                 used: RefCell::default(),
             };
             let mut lists = lists.iter();
-            let objects = Objects::collect(|_| lists.next().into_iter().flatten().map(Arc::as_ref).collect());
+            let built_in_class = trierarch_gateway::wanted_class();
+            let mut objects = Objects::collect(|_| lists.next().into_iter().flatten().map(Arc::as_ref).collect());
+            // The controller recreates this class if it is deleted, and its Gateways are served in the meantime.
+            if !objects.classes.iter().any(|class| Name::of(class).name == CLASS_NAME) {
+                objects.classes.push(&built_in_class);
+            }
             let plan = Plan::new(&trierarch_gateway::resolve(&objects, &cluster));
             (Arc::new(plan), cluster)
         };

@@ -28,6 +28,7 @@ impl Gateway {
         ));
         table.options.push(Default::default());
         table.ports.push(Port {
+            gateway: "first".into(),
             destinations: vec![address],
             number: 8080,
             listeners: vec![Listener::default()],
@@ -159,4 +160,29 @@ async fn sockets_are_open_only_while_the_table_has_their_addresses() {
             soon(async { while TcpStream::connect(address).await.is_ok() != is_open {} }).await;
         }
     }
+}
+
+#[tokio::test]
+async fn a_connection_does_not_follow_its_address_to_another_gateway() {
+    let mut gateway = Gateway::new(Default::default()).await;
+    gateway.add_rule("", 0);
+    gateway.apply();
+    let mut client = gateway.connect().await;
+    assert_eq!(rule_or_status(&send(&mut client, "GET a/").await), 0);
+    gateway.table.ports[0].gateway = "second".into();
+    gateway.apply();
+    assert_eq!(rule_or_status(&send(&mut client, "GET a/").await), 421);
+    assert_eq!(rule_or_status(&gateway.send("GET a/").await), 0);
+}
+
+#[tokio::test]
+async fn a_new_proxy_serves_the_connections_that_wait_at_the_inherited_socket() {
+    let (mut gateway, (socket, address)) = (Gateway::new(Default::default()).await, bind().await);
+    let mut waiting = TcpStream::connect(address).await.unwrap();
+    gateway.server.inherited = vec![socket.into_std().unwrap()];
+    gateway.table.redirect_address = Some(address);
+    gateway.table.ports[0].destinations = vec![address];
+    gateway.add_rule("", 0);
+    gateway.apply();
+    assert_eq!(rule_or_status(&send(&mut waiting, "GET a/").await), 0);
 }

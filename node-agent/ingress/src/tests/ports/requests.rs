@@ -216,3 +216,30 @@ async fn cors_answers_preflights_and_overrides_the_backend() {
         assert!(head[9..].starts_with(status) && !head.contains('*'), "{head}");
     }
 }
+
+#[tokio::test]
+async fn matches_beyond_the_memory_limit_keep_their_precedence() {
+    let mut gateway = Gateway::new(Default::default()).await;
+    let large = format!("/ v:{}", "x".repeat(1 << 20));
+    for words in ["/", "/a/b", &large, "/a", "/a v:1"] {
+        gateway.add_rule("", 0).matches = matching(words);
+    }
+    gateway.apply();
+    for (request, expected) in [("GET h/ab", 0), ("GET h/a/b", 1), ("GET h/a/c", 3), ("GET h/a v:1", 4)] {
+        assert_eq!(rule_or_status(&gateway.send(request).await), expected, "{request}");
+    }
+}
+
+#[tokio::test]
+async fn index_lookups_count_toward_the_budget() {
+    let mut gateway = Gateway::new(Default::default()).await;
+    let path = |length| format!("/{}", "x".repeat(length));
+    gateway.add_rule("", 0).matches = (1..800).flat_map(|length| matching(&path(length))).collect();
+    gateway.apply();
+    for (length, expected) in [(500, 0), (799, 400)] {
+        assert_eq!(
+            rule_or_status(&gateway.send(&format!("GET h{}", path(length))).await),
+            expected
+        );
+    }
+}

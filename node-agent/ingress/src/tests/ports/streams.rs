@@ -36,6 +36,7 @@ async fn the_server_name_selects_the_listener_and_its_certificate() {
         gateway.add_listener(name, Protocol::Https, keys);
         gateway.add_rule("", 0);
     }
+    gateway.add_listener("closed.x.test", Protocol::Http, &[]);
     gateway.apply();
     let pairs = &gateway.table.key_pairs;
     for (name, key, request, expected) in [
@@ -43,11 +44,13 @@ async fn the_server_name_selects_the_listener_and_its_certificate() {
         ("b.x.test", 1, "GET c.x.test/", 0),
         ("c.x.test", 0, "GET a.x.test/", 421),
         ("a.x.test", 2, "GET c.x.test/", 421),
+        ("c.x.test", 0, "GET closed.x.test/", 421),
         ("a.x.test", 2, "GET other.test/", 404),
     ] {
         let mut client = connect(&gateway, name, &pairs[key]).await.unwrap();
         assert_eq!(rule_or_status(&send(&mut client, request).await), expected);
     }
+    assert!(connect(&gateway, "closed.x.test", &pairs[0]).await.is_err());
     assert!(connect(&gateway, "keyless.x.test", &pairs[0]).await.is_err());
 }
 
