@@ -109,6 +109,25 @@ fn a_redirected_address_survives_a_restart_and_exposes_no_other_port() {
 }
 
 #[test]
+fn a_second_interface_on_the_segment_is_no_foreign_host() {
+    let (_switch, [node, ..]) = link();
+    // The last command leaves the address as a killed process would.
+    for command in [
+        "link add first type veth peer name second",
+        "link set first up",
+        "link set second up",
+        "address add 10.131.0.193/26 dev first",
+        "address add 10.131.0.200/32 dev lo scope host label lo:trierarch",
+    ] {
+        node.look("ip", &Vec::from_iter(command.split(' ')));
+    }
+    until(|| node.run(|| own_address_near(ADDRESS)) == Ok(ip(193)));
+    let engine = engine(true, None);
+    offer(&node, &engine, [ADDRESS]);
+    until(|| held(&engine) == 1);
+}
+
+#[test]
 fn unusable_addresses_are_reported() {
     let (_switch, [node, _foreign, _]) = link();
     let engine = engine(true, None);

@@ -249,7 +249,9 @@ impl Election {
             slot.holders.retain(|(holder, _)| *holder != from);
             slot.holders.insert(0, (from, now));
             slot.holders.truncate(HOLDERS_MAX);
-            slot.foreign.take_if(|foreign| foreign.mac == from);
+            // Only the holder can tell a foreign host from its own other interfaces.
+            let is_held = slot.is_held();
+            slot.foreign.take_if(|foreign| foreign.mac == from || !is_held);
         }
         let (own, own_intent) = (slot.candidate, slot.intent().unwrap_or(Intent::Claim));
         let loses = (other.fallback, intent, other.rank, from) < (own.fallback, own_intent, own.rank, self.mac);

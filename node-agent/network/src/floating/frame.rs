@@ -118,8 +118,7 @@ fn entry(&[address @ .., flags, high, low]: &[u8; 7]) -> Option<Entry> {
 
 /// Hashes a group's name with FNV-1a, which is the same in every release.
 pub(super) fn group_id(name: &str) -> u64 {
-    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
-    name.bytes().fold(0xcbf2_9ce4_8422_2325, step)
+    crate::services::rules::hash(name.as_bytes())
 }
 
 #[cfg(test)]

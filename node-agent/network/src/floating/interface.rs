@@ -1,5 +1,6 @@
 //! Finds the interface for an address, and sends and receives ARP frames on it.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
@@ -22,8 +23,12 @@ pub(super) struct Interface {
     pub(super) mac: Mac,
 }
 
-/// The machine's addresses, each with its interface if that can carry ARP.
-pub(super) struct Subnets(Vec<(Cidr, Option<Interface>)>);
+pub(super) struct Subnets {
+    /// The machine's addresses, each with its interface if that can carry ARP.
+    addresses: Vec<(Cidr, Option<Interface>)>,
+    /// The MAC addresses of all interfaces.
+    pub(super) macs: BTreeSet<Mac>,
+}
 
 impl Subnets {
     /// Reads the addresses, except those with the label `ignored`.
@@ -49,15 +54,19 @@ impl Subnets {
             let prefix = ip(entry.netmask)?.to_bits().count_ones().try_into().ok()?;
             Some((Cidr::new(ip(entry.address)?, prefix)?, interface(&entry.interface_name)))
         });
-        Ok(Self(subnets.collect()))
+        let macs = all.iter().filter_map(|entry| entry.address?.as_link_addr()?.addr());
+        Ok(Self {
+            addresses: subnets.collect(),
+            macs: macs.collect(),
+        })
     }
 
     /// Returns the first interface with the smallest subnet in which `address` can be a host, and its own address.
     pub(super) fn interface_for(&self, address: Ipv4Addr) -> Result<(Interface, Ipv4Addr), Problem> {
-        if self.0.iter().any(|(subnet, _)| subnet.address() == address) {
+        if self.addresses.iter().any(|(subnet, _)| subnet.address() == address) {
             return Err(Problem::Local);
         }
-        self.0
+        self.addresses
             .iter()
             .filter(|(subnet, _)| subnet.network() < address && address < subnet.last())
             .filter_map(|(subnet, interface)| Some((32 - subnet.prefix(), ((*interface)?, subnet.address()))))

@@ -22,7 +22,7 @@ use super::interface::{ArpSocket, Interface, Subnets};
 use super::saved::{self, Saved};
 use super::status::{Problem, Status};
 use crate::Cidr;
-use crate::link::Links;
+use crate::link::{Links, Mac};
 use crate::netlink::ChangeMonitor;
 
 const LOOPBACK_INDEX: u32 = 1;
@@ -61,6 +61,8 @@ struct Worker {
     links: Vec<(ArpSocket, Election)>,
     /// The addresses that are in no election.
     unplaced: BTreeMap<Ipv4Addr, Problem>,
+    /// The kernel answers for an assigned address on every interface, and several may be on one segment.
+    own_macs: BTreeSet<Mac>,
     changes: ChangeMonitor,
     /// Present if addresses are assigned.
     netlink: Option<Links>,
@@ -78,6 +80,7 @@ impl WorkerHandle {
             wanted: Saved::default(),
             links: Vec::new(),
             unplaced: BTreeMap::new(),
+            own_macs: BTreeSet::new(),
             changes: ChangeMonitor::subscribe(NETLINK_ROUTE, &groups).map_err(io::Error::other)?,
             netlink: config
                 .assign
@@ -160,7 +163,9 @@ impl Worker {
         for (index, (socket, election)) in self.links.iter_mut().enumerate() {
             let frames = std::iter::from_fn(|| Some(Frame::decode(socket.receive(&mut buffer)?, self.group)));
             for (from, frame) in frames.take(BATCH).flatten() {
-                if let Some(reply) = election.receive(from, &frame, now) {
+                if !self.own_macs.contains(&from)
+                    && let Some(reply) = election.receive(from, &frame, now)
+                {
                     socket.send(&reply.encode(socket.interface.mac, self.group));
                 }
             }
@@ -198,6 +203,7 @@ impl Worker {
                 Err(problem) => self.unplaced.extend([(address, problem)]),
             }
         }
+        self.own_macs = subnets.macs;
         let inherited = std::mem::take(&mut self.wanted.held);
         for (index, (_, election)) in self.links.iter_mut().enumerate() {
             election.set(&placed.remove(&index).unwrap_or_default(), &inherited, now);

@@ -212,6 +212,22 @@ fn an_address_is_left_to_a_foreign_host() {
 }
 
 #[test]
+fn a_reply_from_another_interface_of_the_holder_prevents_no_takeover() {
+    simulate(5, |link| {
+        link.run(10_000);
+        let reply = Frame::Reply {
+            sender: ADDRESS,
+            target: Ipv4Addr::UNSPECIFIED,
+            to: link.machines[1].election.mac,
+        };
+        link.machines[1].inbox.push((link.now, FOREIGN, reply));
+        link.stays(&[0], 500);
+        link.set(0, 1, true);
+        assert_eq!(link.run(500), [1]);
+    });
+}
+
+#[test]
 fn two_hundred_addresses_need_about_ten_frames_a_second() {
     simulate(1, |link| {
         (0..4).for_each(|machine| link.set(machine, 200, false));
