@@ -261,6 +261,8 @@ impl Node {
             // the uplink does not.
             ("net/ipv4/conf/all/rp_filter", "0"),
             ("net/ipv4/conf/default/rp_filter", "0"),
+            // Held packets are released on this link, with their clients' addresses.
+            ("net/ipv4/conf/lo/rp_filter", "0"),
             // A pod that reaches itself through a Service must not receive an ICMP redirect.
             ("net/ipv4/conf/all/send_redirects", "0"),
             ("net/ipv4/conf/default/send_redirects", "0"),

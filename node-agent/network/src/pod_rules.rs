@@ -71,12 +71,13 @@ impl PodRules {
         let nodes = self.node_sources.iter().map(Ipv4Addr::to_string);
         write_set("set nodes", "ipv4_addr", nodes.collect());
         text.push_str(&crate::ingress_peer::chains(cluster));
+        // A pod may name any `hostIP`, including that of a Service which has no rule because it is scaled to zero.
         for (chain, hook) in [("prerouting", "dstnat + 10"), ("output", "-90")] {
             let _ = write!(
                 text,
                 "\tchain {chain} {{\n\
                  \t\ttype nat hook {chain} priority {hook}\n\
-                 \t\tdnat ip to ip daddr . meta l4proto . th dport map @host_ports\n\
+                 \t\tfib daddr type local dnat ip to ip daddr . meta l4proto . th dport map @host_ports\n\
                  \t\tfib daddr type local dnat ip to meta l4proto . th dport map @any_host_ports\n\
                  \t}}\n"
             );

@@ -151,6 +151,10 @@ fn host_ports_are_forwarded_to_pods() {
     assert_eq!(server_name(world.one.space.tcp(Ipv4Addr::LOCALHOST, 80)), "c");
     assert_eq!(server_name(a.tcp(node, 54323)), "b", "from a pod of the node");
     assert_eq!(server_name(b.tcp(node, 54323)), "b", "from itself");
+    let foreign = port(Some(OUTSIDE), Protocol::Tcp, 81);
+    let (d, _) = world.one.pod_with_ports("d", vec![foreign]);
+    d.serve("d", 8080);
+    assert_eq!(a.tcp(OUTSIDE, 81), "ConnectionRefused", "not an address of the node");
     world.one.space.serve("loopback", 9999);
     assert_ne!(server_name(a.tcp(Ipv4Addr::LOCALHOST, 9999)), "loopback");
     world.one.space.block_on(world.one.pods.detach("b")).unwrap();
