@@ -26,6 +26,8 @@ use crate::resources::{ENDPOINT_SLICES, NAMESPACES, NODES, SERVICES};
 use crate::runner::{Context, Controller};
 use crate::{conditions, keys};
 
+/// The reason of the condition of a Service that holds its ports but has no address. Agents keep serving such a Gateway.
+const NO_READY_NODES: &str = "NoReadyNodes";
 const ADDRESSES_MAX: usize = 16;
 /// Each unsupported annotation of an Ingress gets an event, up to this many.
 const RESTRICTIONS_REPORTED_MAX: usize = 8;
@@ -212,7 +214,14 @@ impl Controller for NodeAddresses {
                 .extend(messages.map(|message| Action::Record(Report::warning(&object, "NotServed", message))));
         }
         let wanted = addresses.join(",");
-        if published_addresses(&value) != wanted || (key.resource == SERVICES && assigned_addresses(&value) != wanted) {
+        let lacks_only_nodes = is_served && addresses.is_empty();
+        let reason = if lacks_only_nodes { NO_READY_NODES } else { "ReadyNodes" };
+        let has_lost_ports =
+            !is_served && items(&value["status"], "conditions").any(|one| one["reason"] == NO_READY_NODES);
+        if has_lost_ports
+            || published_addresses(&value) != wanted
+            || (key.resource == SERVICES && assigned_addresses(&value) != wanted)
+        {
             let mut status =
                 json!({"loadBalancer": {"ingress": addresses.iter().map(|ip| json!({"ip": ip})).collect::<Value>()}});
             if key.resource == SERVICES {
@@ -221,7 +230,7 @@ impl Controller for NodeAddresses {
                     &mut status,
                     ASSIGNED_CONDITION,
                     !addresses.is_empty(),
-                    ("ReadyNodes", &wanted),
+                    (reason, &wanted),
                     context.now,
                 );
             }

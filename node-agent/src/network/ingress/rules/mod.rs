@@ -4,8 +4,6 @@
 //! refer to, because each list and each Secret appears once.
 
 mod backends;
-#[cfg(test)]
-mod gateway_tests;
 mod options;
 #[cfg(test)]
 mod tests;

@@ -1,5 +1,7 @@
 //! Tests of the table that the agent builds from Ingresses.
 
+mod gateways;
+
 use std::sync::Arc;
 
 use serde_json::json;

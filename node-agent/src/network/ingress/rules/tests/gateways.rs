@@ -1,9 +1,7 @@
 //! Tests of the Service rules and the table that the agent builds from Gateways, beside an Ingress.
 
 use std::net::Ipv4Addr;
-use std::sync::Arc;
 
-use serde_json::json;
 use trierarch_gateway::{GROUP, Name, Objects, resolve, wanted_class, wanted_service};
 use trierarch_ingress::KeyPair;
 use trierarch_ingress::ports::Filter;
@@ -78,7 +76,7 @@ fn served(edit: impl FnOnce(&mut Vec<Value>)) -> (Table, Arc<ServiceSnapshot>, C
         "addressType": "IPv4", "ports": [{"name": "http", "port": 8080}], "endpoints": [{"addresses": ["10.244.0.2"]}]});
     let services = cache(&services);
     let mut snapshot = Arc::new(crate::network::services::snapshot(&services, &cache(&[slice]), "n1"));
-    let frontends = redirect_to_proxy(&mut snapshot, &services, NODE);
+    let frontends = redirect_to_proxy(&mut snapshot, &services, NODE, &[NODE]);
     let loaded = Loaded::new(Arc::new(Plan::new(&resolution)), &|_| KeyPair::default(), &|key| {
         key.1.clone()
     });
@@ -88,7 +86,9 @@ fn served(edit: impl FnOnce(&mut Vec<Value>)) -> (Table, Arc<ServiceSnapshot>, C
         json!({"ingressClassName": "trierarch", "defaultBackend": backend}),
     );
     ingress["metadata"]["annotations"] = json!({"nginx.ingress.kubernetes.io/proxy-ssl-verify": "on"});
-    let ingresses = [&trierarch_api::ingress::outline(&ingress)];
+    let mut outline = outline(&ingress);
+    outline["metadata"] = ingress["metadata"].take();
+    let ingresses = [&outline];
     let mut compiled = compile(&Inputs {
         ingresses: &ingresses,
         assignments: &[],
@@ -141,6 +141,13 @@ fn a_gateway_has_only_the_destinations_that_the_rules_give_its_own_service() {
     check(
         &|list| list[0]["metadata"]["ownerReferences"][0]["uid"] = json!("old"),
         "",
+    );
+    let on_nodes = json!([{"type": trierarch_api::node_ports::ASSIGNED_CONDITION, "status": "True",
+        "message": "192.0.2.9", "lastTransitionTime": "2026-01-01T00:00:00Z"}]);
+    let with_unready_node = "10.96.0.5:443 192.0.2.1:443 192.0.2.1:30443 192.0.2.9:443";
+    check(
+        &|list| list[0]["status"]["conditions"] = on_nodes.clone(),
+        with_unready_node,
     );
     let forge = |list: &mut Vec<Value>, status: Value| {
         let spec = json!({"clusterIP": "10.96.0.6", "externalIPs": ["192.0.2.9"], "ports": [{"port": 443}]});
