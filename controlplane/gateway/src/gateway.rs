@@ -1,6 +1,6 @@
 //! Selects and validates the Gateways of our classes.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 
 use serde_json::Value;
@@ -12,6 +12,9 @@ use crate::grants::Grants;
 use crate::input::{CONTROLLER_NAME, Name, Objects};
 use crate::listener::{self, DeclaredListener};
 use crate::model::Gateway;
+
+/// Every node watches each of these Secrets separately.
+const CERTIFICATES_PER_NAMESPACE_MAX: usize = 500;
 
 pub(crate) fn our_classes<'a>(objects: &Objects<'a>) -> impl Iterator<Item = &'a Value> {
     objects
@@ -46,7 +49,36 @@ pub(crate) fn read_all<'a>(objects: &Objects<'a>, grants: &Grants<'a>) -> Vec<Ga
         })
     }));
     gateways.sort_by_cached_key(|gateway| precedence(gateway.object));
+    limit_certificates(&mut gateways);
     gateways
+}
+
+/// Rejects the listeners whose certificates exceed the limit of their Gateway's namespace.
+fn limit_certificates(oldest_first: &mut [Gateway<'_>]) {
+    let mut by_namespace = HashMap::<_, BTreeSet<_>>::new();
+    for gateway in oldest_first.iter_mut().filter(|gateway| gateway.rejection.is_none()) {
+        let used = by_namespace.entry(gateway.name.namespace).or_default();
+        for listener in gateway
+            .declared
+            .iter_mut()
+            .filter(|listener| listener.rejection.is_none())
+        {
+            let added = BTreeSet::from_iter(
+                listener
+                    .certificates
+                    .iter()
+                    .filter(|name| !used.contains(*name))
+                    .copied(),
+            );
+            if used.len() + added.len() <= CERTIFICATES_PER_NAMESPACE_MAX {
+                used.extend(added);
+            } else {
+                let message =
+                    format!("the Gateways of a namespace can use at most {CERTIFICATES_PER_NAMESPACE_MAX} Secrets");
+                listener.rejection = Some(Problem::new("LimitExceeded", message));
+            }
+        }
+    }
 }
 
 fn rejection(spec: &Value) -> Option<Problem> {

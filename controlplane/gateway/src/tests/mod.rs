@@ -246,3 +246,19 @@ fn many_routes_share_their_lookups_and_a_namespace_has_limits() {
     assert_eq!(listeners[0].attachments.len(), 1000 + (100_000 - 41_000) / 21);
     assert_eq!(resolution.routes[listeners[1].attachments[0].route].rules.len(), 2);
 }
+
+#[test]
+fn the_certificates_of_one_namespace_are_limited() {
+    let mut world = World::new();
+    let listeners = Vec::from_iter((1000..1020).map(|port| {
+        let references = Vec::from_iter((0..50).map(|number| json!({"name": format!("{port}-{number}")})));
+        json!({"name": port.to_string(), "port": port, "protocol": "HTTPS", "tls": {"certificateRefs": references}})
+    }));
+    world.add(
+        "gateways/busy/many",
+        json!({"spec": {"gatewayClassName": "trierarch", "listeners": listeners}}),
+    );
+    let secrets = readable_secrets(&world.objects());
+    let count = |namespace| secrets.iter().filter(|name| name.namespace == namespace).count();
+    assert_eq!((count("busy"), count("app")), (500, 1));
+}
