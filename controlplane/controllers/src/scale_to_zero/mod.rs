@@ -4,7 +4,6 @@
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +16,7 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot};
 
 use crate::action::Plan;
-use crate::endpoint_slice::{MANAGED_BY, MANAGER};
+use crate::endpoint_slice::{MANAGED_BY, MANAGER, SERVICE_NAME};
 use crate::pod_facts::{condition, is_ready, time};
 use crate::resources::{DEPLOYMENTS, ENDPOINT_SLICES, LEASES, NODES, SERVICES};
 use crate::{keys, service_pods};
@@ -88,9 +87,19 @@ pub(crate) fn mark(namespace: &str, selector: &LabelSelector, view: &dyn Snapsho
     marks.reduce(Mark::merge)
 }
 
+fn selects(service: &Object, pod_labels: &Value) -> bool {
+    struct Selector(Option<LabelSelector>);
+    let cached = service.derived(|| Selector(service_pods::selector(&service.value())));
+    cached.0.iter().any(|selector| selector.matches_json(pod_labels))
+}
+
+fn service_of(slice: &Object, view: &dyn Snapshot) -> Option<Arc<Object>> {
+    view.get(&SERVICES, &slice.namespace, slice.labels.get(SERVICE_NAME)?)
+}
+
 fn services(namespace: &str, pod_labels: &Value, view: &dyn Snapshot) -> Vec<Arc<Object>> {
     let mut all = view.list(&SERVICES, Some(namespace));
-    all.retain(|one| service_pods::selector(&one.value()).is_some_and(|selector| selector.matches_json(pod_labels)));
+    all.retain(|one| selects(one, pod_labels));
     all
 }
 
@@ -119,12 +128,20 @@ pub(crate) fn wake_deployments(change: &Change, view: &dyn Snapshot, keys: &mut 
     let Some(object) = versions[1].or(versions[0]) else {
         return;
     };
-    let mut wake = |namespace: Option<&str>| {
-        let all = view.list(&DEPLOYMENTS, namespace);
-        keys.extend(all.iter().filter(|one| participant(one).is_some()).map(|one| one.key()));
+    // Wakes those that a Service selects, or all.
+    let mut wake = |service: Option<&Object>| {
+        let is_affected = |one: &Participant| service.is_none_or(|service| selects(service, &one.pod_labels));
+        let mut all = view.list(&DEPLOYMENTS, service.map(|service| service.namespace.as_str()));
+        all.retain(|one| participant(one).iter().any(is_affected));
+        keys.extend(all.iter().map(|one| one.key()));
     };
-    if change.resource == SERVICES || (change.resource == ENDPOINT_SLICES && object.labels.contains_key(AFTER)) {
-        wake(Some(&object.namespace));
+    if change.resource == SERVICES {
+        versions.into_iter().filter(Option::is_some).for_each(wake);
+    } else if change.resource == ENDPOINT_SLICES
+        && object.labels.contains_key(AFTER)
+        && let Some(service) = service_of(object, view)
+    {
+        wake(Some(&service));
     } else if change.resource == NODES {
         let [before, after] = versions.map(|node| node.map(|node| is_ready(&node.value())));
         if before != after {
@@ -141,8 +158,9 @@ pub(crate) fn wake_deployments(change: &Change, view: &dyn Snapshot, keys: &mut 
                     added(&before.idle, &after.idle, slice.resource_version)
                         || added(&before.wanted, &after.wanted, slice.resource_version)
                 });
-                let namespaces = BTreeSet::from_iter(slices.iter().map(|slice| Some(slice.namespace.as_str())));
-                namespaces.into_iter().for_each(wake);
+                for service in slices.iter().filter_map(|slice| service_of(slice, view)) {
+                    wake(Some(&service));
+                }
             }
             _ => wake(None),
         }

@@ -1,5 +1,7 @@
 //! Runs the real controllers and the nodes' [`Usage`] in a seeded order, with requests that race the scale-down.
 
+use std::collections::BTreeSet;
+
 use serde_json::json;
 use trierarch_api::json::items;
 use trierarch_api::scale_to_zero::{Slices, Usage};
@@ -216,5 +218,36 @@ fn changes_wake_a_deployment_unless_it_has_no_replicas() {
         assert!(simulation.reaches(IDLE, 0, &[]));
         simulation.controllers[0].edit(key, patch);
         assert!(simulation.reaches(state, pods, &[5, 6, 9, 10]), "{state:?}");
+    }
+}
+
+#[test]
+fn a_service_or_a_report_wakes_only_the_selected_deployments() {
+    let mut simulation = Simulation::new();
+    assert!(simulation.reaches(IDLE, 0, &[]));
+    let world = &simulation.controllers[0];
+    let other = world.put(
+        "v1 Service b",
+        json!({"spec": {"selector": {"app": "b"}, "ports": [{"port": 80}]}}),
+    );
+    let (slice, old_lease) = (world.cluster.list(&ENDPOINT_SLICES).remove(0), world.object(&lease(0)));
+    let report = json!({"wanted": [slice.resource_version]}).to_string();
+    world.edit(&lease(0), json!({"metadata": {"annotations": {REPORT: report}}}));
+    let own = ObjectKey::new(SERVICES, "default", "a");
+    for (resource, old, new, woken) in [
+        (SERVICES, None, world.object(&other), 0),
+        (SERVICES, None, world.object(&own), 1),
+        (ENDPOINT_SLICES, None, slice, 1),
+        (LEASES, Some(old_lease), world.object(&lease(0)), 1),
+    ] {
+        let change = Change {
+            resource,
+            revision: new.resource_version,
+            old,
+            new: Some(new),
+        };
+        let mut keys = Vec::new();
+        wake_deployments(&change, &world.cluster.view(), &mut keys);
+        assert_eq!(keys.len(), woken);
     }
 }
