@@ -20,6 +20,9 @@ impl RangeOption {
     /// Returns the union of the given ranges, or `None` if the option is absent.
     pub fn range(&self) -> anyhow::Result<Option<AddressRange>> {
         let parts = Vec::from_iter(self.load_balancer_range.iter().map(ToString::to_string));
+        if parts.len() > 1 && self.load_balancer_range.iter().any(AddressRange::is_empty) {
+            bail!("--load-balancer-range none removes the range, and cannot be combined with other values");
+        }
         let range = (!parts.is_empty()).then(|| parts.join(",").parse());
         range
             .transpose()

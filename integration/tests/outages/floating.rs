@@ -148,7 +148,12 @@ pub(crate) fn failover(scenario: &Scenario<'_>) -> Result<()> {
     site.moves("node excluded", |node| label(node, "="), |node, _| label(node, "-"))?;
 
     let node = site.holder()?;
-    cluster.crash(&["m1"], || site.stays_on(&node))?;
+    cluster.crash(&["m1"], || {
+        site.stays_on(&node)?;
+        // An agent that has just started must not pass for one that reaches the masters.
+        signal(if node == "n1" { "n2" } else { "n1" }, Signal::SIGKILL)?;
+        site.stays_on(&node)
+    })?;
     site.stays_on(&node)?;
     cluster.crash(&["m1", &node], || {
         let moved = || {
@@ -160,6 +165,9 @@ pub(crate) fn failover(scenario: &Scenario<'_>) -> Result<()> {
         let (_, elapsed) = until("a move without masters", TIMEOUT, moved)?;
         println!("     node and master killed: another node served after {elapsed:.1?}");
         Ok(())
+    })?;
+    until("the start of the node", TIMEOUT, || {
+        trierarch(&["node", "start", &node])
     })?;
     scenario.wait_for_output("delete service web", "deleted")?;
     site.announcers(0)

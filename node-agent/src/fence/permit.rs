@@ -115,8 +115,8 @@ impl PermitRenewer {
 
 /// Returns whether one of a sample of the other nodes reports that it still reaches the masters.
 pub(crate) async fn has_peer_with_masters(config: &AgentConfig, nodes: &[Arc<Node>]) -> bool {
-    let responses = query_peers(config, candidates(nodes, &config.node_name), SUSPECTED).await;
-    responses.iter().any(|(_, is_lost)| !is_lost)
+    let responses = query_field(config, candidates(nodes, &config.node_name), SUSPECTED, "hasLeader").await;
+    responses.iter().any(|(_, has_leader)| *has_leader)
 }
 
 /// Returns the nodes to probe. The order is stable, differs from node to node, and does not follow the names, which
@@ -143,6 +143,11 @@ fn candidates(nodes: &[Arc<Node>], own_name: &str) -> Vec<Peer> {
 
 /// Returns the peers that responded, each with whether it has lost the masters.
 async fn query_peers(config: &AgentConfig, peers: Vec<Peer>, query: &str) -> Vec<(Peer, bool)> {
+    query_field(config, peers, query, "mastersLost").await
+}
+
+/// Returns the peers whose response has `field`, each with its value.
+async fn query_field(config: &AgentConfig, peers: Vec<Peer>, query: &str, field: &str) -> Vec<(Peer, bool)> {
     let query_peer = |peer: Peer| async move {
         let servers = vec![format!(
             "https://{}",
@@ -166,7 +171,7 @@ async fn query_peers(config: &AgentConfig, peers: Vec<Peer>, query: &str) -> Vec
         let response = response
             .inspect_err(|error| tracing::debug!(node = peer.name, %error, "Could not query a peer"))
             .ok()?;
-        Some((peer, response["mastersLost"].as_bool()?))
+        Some((peer, response[field].as_bool()?))
     };
     futures::future::join_all(peers.into_iter().map(query_peer))
         .await

@@ -61,7 +61,7 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
         let checks = health::service_checks(&all_services, &rule_snapshot);
         floating::route_ingresses(&mut rule_snapshot, config.node_ip);
         let marked = Marked::read(&all_slices, config.node_ip);
-        let owners = floating::owners(&all_services, &rule_snapshot, |key| marked.contains(key));
+        let owners = floating::owners(&all_services, &rule_snapshot);
         // A reflector has to copy its cache if it changes while these are held.
         drop((all_services, all_slices));
         let has_external_ips = exposure::has_external_ips(&rule_snapshot);

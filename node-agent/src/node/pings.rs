@@ -60,6 +60,12 @@ impl Pings {
             .is_ok_and(|seen| seen.is_ok())
     }
 
+    /// Returns whether a working leader pings this node. Just after the agent's start, neither this nor
+    /// [`Self::are_masters_lost`] is true.
+    pub(crate) fn has_leader(&self) -> bool {
+        *self.leaders.borrow() > 0 && !self.is_cut_off.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     /// Returns whether it is certain that no leader counts this node as reachable.
     pub(crate) fn are_masters_lost(&self) -> bool {
         let now = uptime();

@@ -343,7 +343,7 @@ impl Server {
             // A leader that cannot write still sends pings. Only failed renewals make this node stop counting them.
             pings.renewal_requested.notify_one();
         }
-        json_response(&json!({"mastersLost": pings.are_masters_lost()}))
+        json_response(&json!({"mastersLost": pings.are_masters_lost(), "hasLeader": pings.has_leader()}))
     }
 
     fn ping(&self, request: Request<Incoming>) -> Response<Body> {

@@ -31,11 +31,7 @@ pub(crate) type Owners = BTreeMap<Ipv4Addr, Owner>;
 
 /// Returns the floating addresses of the Services in `routed`. A status alone cannot make the node announce an address
 /// outside the administrator's range.
-pub(crate) fn owners(
-    services: &Reflected<Service>,
-    routed: &ServiceSnapshot,
-    scales_to_zero: impl Fn(&ServiceKey) -> bool,
-) -> Owners {
+pub(crate) fn owners(services: &Reflected<Service>, routed: &ServiceSnapshot) -> Owners {
     let stored = services.get(&(NAMESPACE.to_owned(), RANGE_SERVICE.to_owned()));
     let text = stored.and_then(|service| service.metadata.annotations.as_ref()?.get(ANNOTATION));
     let Some(Ok(range)) = text.map(|text| text.parse::<AddressRange>()) else {
@@ -55,7 +51,7 @@ pub(crate) fn owners(
         };
         let fitness = if rules.external_policy == TrafficPolicy::Cluster || local().any(|one| one.ready) {
             Fitness::Fit
-        } else if scales_to_zero(&service) || local().any(|one| one.serving && one.terminating) {
+        } else if local().any(|one| one.serving && one.terminating) {
             Fitness::LastResort
         } else {
             Fitness::Unfit
@@ -139,7 +135,6 @@ mod tests {
         let owners = owners(
             &services,
             &crate::network::services::snapshot(&services, &Reflected::default(), "n"),
-            |_| false,
         );
         for (own, node, expected) in [
             (1, Fitness::Fit, vec![(4, 0, false), (5, 1, false)]),

@@ -58,10 +58,6 @@ impl Marked {
         Self { services, node_ip }
     }
 
-    pub(crate) fn contains(&self, service: &ServiceKey) -> bool {
-        self.services.contains_key(service)
-    }
-
     pub(super) fn table(&self, rules: &ServiceSnapshot) -> hold::Table {
         let mut table = hold::Table::default();
         for (key, service) in self.services.keys().filter_map(|key| rules.services.get_key_value(key)) {
