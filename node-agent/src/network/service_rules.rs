@@ -87,7 +87,8 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
             health_checks.failed();
         } else {
             health_checks.applied(checks);
-            scale_to_zero.applied();
+            let were_replaced = applied.as_ref().is_ok_and(|applied| applied.replaced);
+            scale_to_zero.applied(were_replaced).await;
             let is_awaited = is_proxy_current && services::has_terminating_endpoints(&slices.objects());
             if applied_revision.borrow().is_none() || is_awaited {
                 applied_revision.send_if_modified(|published| published.replace(version) != Some(version));

@@ -46,18 +46,27 @@ impl ScaleToZero {
     ) {
         let table = marked.table(rules);
         if self.table.as_ref() != Some(&table) {
-            let loaded = task::spawn_blocking(move || table.load().map(|()| table)).await;
-            self.table = loaded.ok().and_then(|loaded| {
-                loaded
-                    .inspect_err(|error| tracing::warn!(%error, "Could not load the rules for scale to zero"))
-                    .ok()
-            });
+            self.load(table).await;
         }
         self.prepared = marked.restrict(&self.reopened.borrow_and_update(), self.table.is_some(), proxy, rules);
     }
 
-    /// Records that the Service rules and the proxy have been updated.
-    pub(super) fn applied(&mut self) {
+    async fn load(&mut self, table: hold::Table) {
+        let loaded = task::spawn_blocking(move || table.load().map(|()| table)).await;
+        self.table = loaded.ok().and_then(|loaded| {
+            loaded
+                .inspect_err(|error| tracing::warn!(%error, "Could not load the rules for scale to zero"))
+                .ok()
+        });
+    }
+
+    /// Records that the Service rules and the proxy have been updated. If the rules had to be replaced, another program
+    /// may have flushed all tables.
+    pub(super) async fn applied(&mut self, were_replaced: bool) {
+        if let Some(table) = self.table.take_if(|table| were_replaced && !table.0.is_empty()) {
+            self.load(table).await;
+            self.prepared.table.clone_from(&self.table);
+        }
         if *self.applied.borrow() != self.prepared {
             self.applied.send_replace(self.prepared.clone());
         }
