@@ -3,11 +3,13 @@
 //! The apply task passes every change to [`Hub::publish`], which adds it to the ring buffers of the watched routes and
 //! wakes only their watchers. A route is the first two or three segments of a key (`GROUP/PLURAL/`,
 //! `GROUP/PLURAL/NAMESPACE/`), or empty for all keys. A watcher that has fallen behind its ring reads the history from
-//! disk until it has caught up.
+//! disk until it has caught up. A watcher of one index term has a ring of its own (`hub/terms.rs`).
 //!
 //! Events in a ring are shared by all its watchers. Events read from disk belong to one watcher, so all potentially
 //! slow watchers share a memory budget for them, and thousands cost no more than a few dozen. Watchers that consume
 //! events immediately, such as those in this process, never wait for the slow ones.
+
+mod terms;
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -79,6 +81,7 @@ pub enum WatchError {
 #[derive(Default)]
 pub(crate) struct Hub {
     routes: RwLock<HashMap<Vec<u8>, Weak<Route>>>,
+    terms: Mutex<terms::TermRoutes>,
     published: AtomicU64,
     closed: std::sync::atomic::AtomicBool,
     pub(super) history: HistoryReaders,
@@ -152,6 +155,7 @@ impl Hub {
     pub(crate) fn new(revision: Revision) -> Self {
         Self {
             published: AtomicU64::new(revision),
+            terms: Mutex::new(terms::TermRoutes::new(revision)),
             ..Self::default()
         }
     }
@@ -202,6 +206,8 @@ impl Hub {
                     }
                 }
             }
+            let mut terms = self.terms.lock();
+            terms.publish(events, &mut woken);
             self.published.store(revision, Ordering::Release);
         }
         woken.iter().for_each(|route| route.notify.notify_waiters());
@@ -210,7 +216,9 @@ impl Hub {
     /// Advances to the revision of an installed snapshot. Watchers read the changes that they missed from its history.
     pub(crate) fn skip_to(&self, revision: Revision) {
         let routes = self.routes.write();
-        let live_routes: Vec<Arc<Route>> = routes.values().filter_map(Weak::upgrade).collect();
+        let mut terms = self.terms.lock();
+        terms.skip_to(revision);
+        let live_routes = Vec::from_iter(routes.values().filter_map(Weak::upgrade).chain(terms.routes()));
         for route in &live_routes {
             *route.ring.lock() = Ring {
                 floor: revision,
@@ -218,26 +226,32 @@ impl Hub {
             };
         }
         self.published.store(revision, Ordering::Release);
-        drop(routes);
+        drop((routes, terms));
         live_routes.iter().for_each(|route| route.notify.notify_waiters());
     }
 
     /// Evicts the changes up to and including `revision` from the rings.
     pub(crate) fn evict_upto(&self, revision: Revision) {
-        let routes: Vec<Arc<Route>> = self.routes.read().values().filter_map(Weak::upgrade).collect();
-        for route in routes {
-            let evicted = route.ring.lock().take_upto(revision);
-            drop(evicted);
-        }
+        self.terms.lock().remove_unused();
+        self.live_routes().iter().for_each(|route| route.evict_upto(revision));
     }
 
     /// Wakes all watchers so that they recheck their position.
     pub(crate) fn wake_all(&self) {
-        self.routes
-            .read()
-            .values()
-            .filter_map(Weak::upgrade)
+        self.live_routes()
+            .iter()
             .for_each(|route| route.notify.notify_waiters());
+    }
+
+    fn live_routes(&self) -> Vec<Arc<Route>> {
+        let mut routes = Vec::from_iter(self.routes.read().values().filter_map(Weak::upgrade));
+        routes.extend(self.terms.lock().routes());
+        routes
+    }
+
+    /// Creates a route for one watcher of the records that have an index term.
+    pub(super) fn create_term_route(&self, term: &[u8]) -> Arc<Route> {
+        self.terms.lock().create(term)
     }
 
     pub(super) fn get_or_create_route(&self, name: &[u8]) -> Arc<Route> {
@@ -249,20 +263,29 @@ impl Hub {
             return route;
         }
         routes.retain(|_, route| route.strong_count() > 0);
-        let ring = Ring {
-            floor: self.published(),
-            ..Ring::default()
-        };
-        let route = Arc::new(Route {
-            ring: Mutex::new(ring),
-            notify: Notify::new(),
-        });
+        let route = Route::new(self.published());
         routes.insert(name.to_vec(), Arc::downgrade(&route));
         route
     }
 }
 
 impl Route {
+    fn new(floor: Revision) -> Arc<Self> {
+        Arc::new(Self {
+            ring: Mutex::new(Ring {
+                floor,
+                ..Ring::default()
+            }),
+            notify: Notify::new(),
+        })
+    }
+
+    /// Evicts the changes up to and including `revision`.
+    pub(super) fn evict_upto(&self, revision: Revision) {
+        let evicted = self.ring.lock().take_upto(revision);
+        drop(evicted);
+    }
+
     /// Returns the changes under `prefix` in `(after, published]`. Later changes are excluded because their transaction
     /// may be only partly in the ring.
     pub(super) fn read(&self, prefix: &[u8], after: Revision, published: Revision) -> RingRead {

@@ -17,6 +17,7 @@ pub struct Watcher {
     runtime: tokio::runtime::Handle,
     route: Arc<Route>,
     prefix: Vec<u8>,
+    term: Option<bytes::Bytes>,
     /// All changes up to and including this revision have been returned.
     after: Revision,
     may_be_slow: bool,
@@ -42,6 +43,7 @@ impl Watcher {
             runtime,
             route,
             prefix: prefix.to_vec(),
+            term: None,
             after,
             may_be_slow: false,
             budget: None,
@@ -52,6 +54,17 @@ impl Watcher {
             return Err(WatchError::Closed);
         }
         Ok(watcher)
+    }
+
+    /// Restricts the watch to the records that have an index term. A change that removes the term from a record without
+    /// deleting the record is not reported.
+    #[must_use]
+    pub fn with_term(self, term: bytes::Bytes) -> Self {
+        Self {
+            route: self.shared.hub().create_term_route(&term),
+            term: Some(term),
+            ..self
+        }
     }
 
     /// Marks the consumer as possibly slow, such as a client that stops reading. Events that the watcher reads from
@@ -91,6 +104,10 @@ impl Watcher {
             match self.route.read(&self.prefix, self.after, published) {
                 RingRead::Events(events) => {
                     self.after = events.last().map_or(self.after, |event| event.revision);
+                    if self.term.is_some() {
+                        // No other watcher reads this ring.
+                        self.route.evict_upto(self.after);
+                    }
                     return Ok(events);
                 }
                 RingRead::Nothing => {
@@ -128,7 +145,12 @@ impl Watcher {
         let _read_slot = history.acquire_read_slot().await?;
         self.check_not_compacted()?;
         let (shared, prefix, after) = (Arc::clone(&self.shared), self.prefix.clone(), self.after);
-        let reading = move || shared.db()?.events_after(&prefix, after, floor, BATCH_EVENTS);
+        let term = self.term.clone();
+        let reading = move || {
+            shared
+                .db()?
+                .events_after(&prefix, term.as_ref(), after, floor, BATCH_EVENTS)
+        };
         let slice = match self.shared.environment.blocking_on(&self.runtime, reading).await {
             Ok(Ok(slice)) => slice,
             Ok(Err(error)) => {

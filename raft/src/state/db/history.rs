@@ -43,13 +43,14 @@ impl StateDb {
     }
 
     /// Returns the changes under `prefix` after `after`, as complete transactions: about `events_max` changes at most,
-    /// and fewer if they are large.
+    /// and fewer if they are large. With a `term`, returns only the changes of records that have it.
     ///
     /// # Errors
     /// Returns `InvalidData` if an entry is corrupt.
     pub(crate) fn events_after(
         &self,
         prefix: &[u8],
+        term: Option<&bytes::Bytes>,
         after: Revision,
         upto: Revision,
         events_max: usize,
@@ -73,7 +74,18 @@ impl StateDb {
                 return Ok(false);
             }
             if entry.key.starts_with(prefix) {
-                let event = self.event(entry)?;
+                // Building an event takes another read, for the previous version.
+                if let Some(term) = term
+                    && entry
+                        .change()?
+                        .version
+                        .is_some_and(|version| !version.terms.contains(&term.as_ref()))
+                {
+                    return Ok(true);
+                }
+                let event = self
+                    .event(entry)?
+                    .filter(|event| term.is_none_or(|term| event.record.terms.contains(term)));
                 bytes += event.as_ref().map_or(0, |event| event.record.value.len());
                 slice.events.extend(event);
             }

@@ -37,7 +37,7 @@ pub(super) struct Version<'a> {
     create_revision: Revision,
     split: u32,
     #[serde(borrow)]
-    terms: Vec<&'a [u8]>,
+    pub(super) terms: Vec<&'a [u8]>,
     #[serde(borrow)]
     value: &'a [u8],
 }

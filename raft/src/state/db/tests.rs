@@ -363,7 +363,9 @@ fn pending_writes_are_visible_to_readers() {
         ("the compacted history", |db| {
             db.compacted_history(0, 9).unwrap().changes.len() == 1
         }),
-        ("events", |db| db.events_after(b"", 0, 9, 9).unwrap().events.len() == 1),
+        ("events", |db| {
+            db.events_after(b"", None, 0, 9, 9).unwrap().events.len() == 1
+        }),
         ("versions", |db| db.versions_at(b"", 0, 9).unwrap().len() == 1),
         ("the last change", |db| db.last_change_unix_ms().unwrap() == Some(7)),
         ("the compaction range", |db| {

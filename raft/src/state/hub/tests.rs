@@ -172,3 +172,24 @@ async fn history_held_by_slow_watchers_is_bounded() {
         "closing the store wakes waiting watchers"
     );
 }
+
+#[test]
+fn a_term_route_gets_only_its_changes_and_knows_whether_any_were_missed() {
+    let hub = Hub::new(3);
+    let publish = |term: &'static str, revision| {
+        let mut event = event("/pods/n/p", revision);
+        let record = &mut Arc::get_mut(&mut event).unwrap().record;
+        Arc::get_mut(record).unwrap().terms = vec![term.into()];
+        hub.publish(&[event], revision);
+    };
+    let read = |route: &Route, after| revisions(route.read(b"/pods/", after, hub.published()));
+    let early = hub.create_term_route(b"a");
+    assert_eq!(read(&early, 2), None);
+    publish("a", 4);
+    publish("b", 5);
+    assert_eq!(read(&early, 3), Some(vec![4]));
+    let late = hub.create_term_route(b"a");
+    assert_eq!((read(&late, 3), read(&late, 4)), (None, Some(Vec::new())));
+    hub.skip_to(9);
+    assert_eq!((read(&late, 5), read(&hub.create_term_route(b"a"), 5)), (None, None));
+}

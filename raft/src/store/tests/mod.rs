@@ -1359,3 +1359,29 @@ fn the_store_works_from_a_runtime_without_timers() {
         store.close().await;
     });
 }
+
+#[tokio::test]
+async fn a_watch_of_a_term_gets_the_same_changes_from_memory_and_from_disk() {
+    let cluster = Cluster::start(1).await;
+    let store = cluster.store(1);
+    let watch = async || store.watch(b"g/things/", 0).await.unwrap().with_term("mine".into());
+    let early = watch().await;
+    for (key, term) in [("g/things/a", ""), ("g/things/a", "mine"), ("g/things/b", "other")] {
+        let mut txn = put(key, term);
+        if let Op::Put { terms, .. } = &mut txn.ops[0] {
+            terms.push(term.into());
+        }
+        store.txn(txn, TIMEOUT).await.unwrap();
+    }
+    for key in ["g/things/b", "g/things/a"] {
+        store.txn(delete(key), TIMEOUT).await.unwrap();
+    }
+    for mut watcher in [early, watch().await] {
+        let mut seen = Vec::new();
+        while seen.last() != Some(&5) {
+            let events = tokio::time::timeout(TIMEOUT, watcher.next()).await.unwrap().unwrap();
+            seen.extend(events.iter().map(|event| event.revision));
+        }
+        assert_eq!(seen, [2, 5]);
+    }
+}
