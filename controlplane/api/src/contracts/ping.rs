@@ -20,3 +20,10 @@ pub const PER_RENEWAL: u32 = 10;
 /// The renewal interval of a node without [guarded pods](crate::contracts::failover). Its Lease then only shows that
 /// the agent can reach the API.
 pub const QUIET_RENEWAL: Duration = Duration::from_secs(30);
+
+/// Returns the shortest interval at which a node that is not pinged renews its Lease, in a cluster of this size. All
+/// nodes lose their pings when the leader changes, and together they then write 500 times per second at most.
+pub fn fallback_interval(nodes: usize) -> Duration {
+    const INTERVAL_MAX: Duration = Duration::from_secs(20);
+    Duration::from_millis(2 * nodes as u64).min(INTERVAL_MAX)
+}

@@ -62,6 +62,10 @@ pub trait Snapshot: Send + Sync {
     /// Looks up the objects of a resource by the secondary index key `term`, such as an owner's UID. Returns them in
     /// key order, from one namespace or from all.
     fn by_term(&self, resource: &GroupResource, namespace: Option<&str>, term: &IndexTerm) -> Vec<Arc<Object>>;
+    /// Returns further indexes that the reader itself maintains and has attached to the snapshot.
+    fn attached_index(&self) -> Option<&dyn std::any::Any> {
+        None
+    }
     /// Returns the objects of all resources that are indexed under `term`.
     fn all_by_term(&self, registry: &Registry, term: &IndexTerm) -> Vec<Arc<Object>> {
         registry

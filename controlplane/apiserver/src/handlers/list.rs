@@ -127,6 +127,12 @@ impl Selection {
         self.labels.is_everything() && self.fields.terms().len() == 1
     }
 
+    /// Returns an index term that all matching objects have. A pod keeps it, because its node never changes.
+    pub(crate) fn index_term(&self, kind: &Kind) -> Option<Bytes> {
+        let node = self.node().filter(|_| kind.is_pods())?;
+        Some(IndexTerm::Node(node.to_owned()).to_bytes())
+    }
+
     fn node(&self) -> Option<&str> {
         self.fields.exact("spec.nodeName").filter(|node| !node.is_empty())
     }
@@ -527,10 +533,7 @@ impl ListQuery {
             ..
         } = self;
         let after = source.after.as_deref();
-        let index_key = selection
-            .node()
-            .filter(|_| kind.plural == "pods" && source.override_records.is_none())
-            .map(|node| IndexTerm::Node(node.to_owned()).to_bytes());
+        let index_key = selection.index_term(kind).filter(|_| source.override_records.is_none());
         let exact_key = match (selection.name(), &self.namespace, kind.namespaced_scope()) {
             (Some(name), Some(namespace), true) => Some(ObjectKey::new(kind.storage(), namespace, name).to_bytes()),
             (Some(name), _, false) => Some(ObjectKey::new(kind.storage(), "", name).to_bytes()),

@@ -8,6 +8,7 @@ pub mod list;
 pub(crate) mod list_writer;
 pub(crate) mod node_outlines;
 pub(crate) mod node_peers;
+pub(crate) mod node_redaction;
 pub mod patch;
 pub mod subresource;
 pub mod watch;

@@ -5,12 +5,11 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use futures::StreamExt as _;
-use serde_json::{Value, json};
 use trierarch_api::{ApiError, Kind, Snapshot as _};
 
 use crate::authenticate::identity::User;
+use crate::handlers::node_redaction::Redaction;
 use crate::handlers::watch;
 use crate::message::call::{ApiResponse, AuthorizedRequest, Body};
 use crate::message::request_info::RequestInfo;
@@ -39,13 +38,13 @@ pub(crate) async fn request(authorized: &AuthorizedRequest<'_>, kind: &Arc<Kind>
             "label selectors are not supported when an agent lists or watches nodes or outlines",
         ));
     }
-    let requesting_node = authorized.user.node_name().unwrap_or_default().to_owned();
+    let redaction = Redaction {
+        node: authorized.user.node_name().unwrap_or_default().to_owned(),
+    };
+    let headers = vec![("content-type".to_owned(), "application/json".to_owned())];
     if authorized.info.verb == "watch" {
-        let (_json, chunks) = watch::start(authorized, kind, false).await?;
-        let chunks = chunks
-            .map(move |chunk| Ok(redact_events(&chunk, &requesting_node)))
-            .boxed();
-        let headers = vec![("content-type".to_owned(), "application/json".to_owned())];
+        let (_json, chunks) = watch::start_redacted(authorized, kind, false, Some(redaction)).await?;
+        let chunks = chunks.map(Ok).boxed();
         return Ok(ApiResponse {
             code: 200,
             headers,
@@ -53,53 +52,22 @@ pub(crate) async fn request(authorized: &AuthorizedRequest<'_>, kind: &Arc<Kind>
         });
     }
     let snapshot = authorized.server.fresh_snapshot(authorized.deadline).await?;
-    let items: Vec<Value> = snapshot
-        .list(&kind.storage(), None)
-        .iter()
-        .map(|node| redact(&node.value(), &requesting_node))
-        .collect();
-    let list_meta = json!({ "resourceVersion": snapshot.revision().to_string() });
-    Ok(ApiResponse::json(
-        200,
-        &json!({"kind": kind.list_kind(), "apiVersion": kind.api_version(), "metadata": list_meta, "items": items}),
-    ))
-}
-
-/// Returns the requesting node unchanged, and of any other node only the identity, internal addresses and pod CIDR.
-/// Objects of other kinds are reduced to their outline.
-fn redact(node: &Value, requesting_node: &str) -> Value {
-    if node["kind"] != "Node" {
-        return crate::handlers::node_outlines::outline_of(node, requesting_node);
+    let (list_kind, version, revision) = (kind.list_kind(), kind.api_version(), snapshot.revision());
+    let mut list = format!(
+        r#"{{"apiVersion":"{version}","kind":"{list_kind}","metadata":{{"resourceVersion":"{revision}"}},"items":["#
+    )
+    .into_bytes();
+    for (index, object) in snapshot.list(&kind.storage(), None).iter().enumerate() {
+        list.extend((index > 0).then_some(b','));
+        list.extend_from_slice(&redaction.encode(object));
+        tokio::task::coop::consume_budget().await;
     }
-    let metadata = &node["metadata"];
-    if metadata["name"] == requesting_node {
-        return node.clone();
-    }
-    let addresses = node["status"]["addresses"].as_array().into_iter().flatten();
-    let internal: Vec<&Value> = addresses.filter(|address| address["type"] == "InternalIP").collect();
-    json!({
-        "kind": "Node", "apiVersion": "v1",
-        "metadata": {"name": metadata["name"], "uid": metadata["uid"], "resourceVersion": metadata["resourceVersion"]},
-        "spec": {"podCIDR": node["spec"]["podCIDR"]},
-        "status": {"addresses": internal},
+    list.extend_from_slice(b"]}");
+    Ok(ApiResponse {
+        code: 200,
+        headers,
+        body: Body::Full(list.into()),
     })
-}
-
-/// Redacts the objects in a chunk of watch events, which has one event per line.
-fn redact_events(chunk: &[u8], requesting_node: &str) -> Bytes {
-    let mut out = Vec::with_capacity(chunk.len());
-    for line in chunk.split(|byte| *byte == b'\n') {
-        let Ok(mut event) = serde_json::from_slice::<Value>(line) else {
-            continue;
-        };
-        // bookmarks and errors contain no object to redact
-        if matches!(event["type"].as_str(), Some("ADDED" | "MODIFIED" | "DELETED")) {
-            event["object"] = redact(&event["object"], requesting_node);
-        }
-        out.extend_from_slice(event.to_string().as_bytes());
-        out.push(b'\n');
-    }
-    out.into()
 }
 
 #[cfg(test)]
@@ -156,31 +124,5 @@ mod tests {
                 user.name
             );
         }
-    }
-
-    #[test]
-    fn other_nodes_are_reduced_to_their_routing_fields() {
-        let address = |kind: &str, address: &str| json!({"type": kind, "address": address});
-        let node = json!({
-            "kind": "Node", "apiVersion": "v1",
-            "metadata": {"name": "n2", "uid": "u", "resourceVersion": "7", "labels": {"a": "b"}, "annotations": {"c": "d"}},
-            "spec": {"podCIDR": "10.244.1.0/24", "taints": [{"key": "e"}]},
-            "status": {"addresses": [address("Hostname", "n2"), address("InternalIP", "10.0.0.2")], "images": [{"names": ["f"]}]},
-        });
-        let redacted = json!({
-            "kind": "Node", "apiVersion": "v1", "metadata": {"name": "n2", "uid": "u", "resourceVersion": "7"},
-            "spec": {"podCIDR": "10.244.1.0/24"}, "status": {"addresses": [address("InternalIP", "10.0.0.2")]},
-        });
-        assert_eq!(redact(&node, "n1"), redacted);
-        assert_eq!(redact(&node, "n2"), node, "a node sees its own object in full");
-        let bookmark = json!({"type": "BOOKMARK", "object": {"kind": "Node", "metadata": {"resourceVersion": "9"}}});
-        let events = [json!({"type": "MODIFIED", "object": node}), bookmark.clone()];
-        let chunk: String = events.iter().map(|event| format!("{event}\n")).collect();
-        let lines: Vec<Value> = redact_events(chunk.as_bytes(), "n1")
-            .split(|byte| *byte == b'\n')
-            .filter(|line| !line.is_empty())
-            .map(|line| serde_json::from_slice(line).expect("an event"))
-            .collect();
-        assert_eq!(lines, [json!({"type": "MODIFIED", "object": redacted}), bookmark]);
     }
 }

@@ -216,7 +216,8 @@ impl<'a> Put<'a> {
         }
         let op = Op::Put {
             key: key.clone(),
-            value: stored.clone(),
+            // The store keeps this buffer for the object's lifetime, and the encoder's is often half empty.
+            value: Bytes::copy_from_slice(&stored),
             split,
             terms,
         };

@@ -275,6 +275,16 @@ impl Object {
         self.member(Member::Status) == other.member(Member::Status)
     }
 
+    /// Returns the JSON of `spec`, for a reader that deserializes only a few fields. It is empty if there is none.
+    pub fn spec_json(&self) -> &[u8] {
+        self.member(Member::Spec)
+    }
+
+    /// Like [`Object::spec_json`], for `status`.
+    pub fn status_json(&self) -> &[u8] {
+        self.member(Member::Status)
+    }
+
     fn member(&self, which: Member) -> &[u8] {
         let Range { start, end } = self.members[which as usize];
         self.stored.get(start as usize..end as usize).unwrap_or_default()
@@ -372,9 +382,9 @@ impl Object {
 
     fn cache_view<T: Send + Sync + 'static>(&self, view: T) -> Arc<T> {
         let view = Arc::new(view);
-        self.views
-            .write()
-            .push((TypeId::of::<T>(), Arc::clone(&view) as Arc<dyn Any + Send + Sync>));
+        let mut views = self.views.write();
+        views.reserve_exact(1);
+        views.push((TypeId::of::<T>(), Arc::clone(&view) as Arc<dyn Any + Send + Sync>));
         view
     }
 

@@ -3,7 +3,7 @@
 //!
 //! A newly parsed value stays cached while it is among the most recent ones, so that a write and its watchers share it.
 //! A value that is requested again soon after its eviction joins the working set, and stays until
-//! [`evict_unused_values`] finds it unused.
+//! [`evict_unused_values`] finds it unused or newer members displace it.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,6 +14,8 @@ use serde_json::Value;
 
 /// The capacity of the queue of recently parsed values, measured in the stored bytes of their objects.
 const LATEST_BYTES_MAX: usize = 1 << 20;
+/// The capacity of the working set, measured in the same way.
+const WORKING_SET_BYTES_MAX: usize = 40 << 20;
 /// The number of recent values that are kept regardless of their size: the old and the new state of a write.
 const LATEST_MIN: usize = 2;
 
@@ -43,12 +45,21 @@ struct State {
 pub(super) struct ValueCache {
     period: AtomicU64,
     latest: Mutex<RecentValues>,
-    working_set: Mutex<Vec<Weak<Slot>>>,
+    working_set: Mutex<RecentValues>,
 }
 
 struct RecentValues {
     slots: VecDeque<(Weak<Slot>, usize)>,
     bytes: usize,
+}
+
+impl RecentValues {
+    const fn new() -> Self {
+        Self {
+            slots: VecDeque::new(),
+            bytes: 0,
+        }
+    }
 }
 
 impl CachedValue {
@@ -63,11 +74,7 @@ impl CachedValue {
         let (value, joins_working_set) = (parse(), used_before.is_some_and(|before| before + 1 >= period));
         (state.value, state.in_working_set) = (Some(Arc::clone(&value)), joins_working_set);
         drop(state);
-        if joins_working_set {
-            cache.add_to_working_set(slot);
-        } else {
-            cache.add_to_latest(slot, bytes);
-        }
+        cache.add(slot, bytes, joins_working_set);
         value
     }
 
@@ -85,41 +92,36 @@ impl ValueCache {
     const fn new() -> Self {
         Self {
             period: AtomicU64::new(0),
-            latest: Mutex::new(RecentValues {
-                slots: VecDeque::new(),
-                bytes: 0,
-            }),
-            working_set: Mutex::new(Vec::new()),
+            latest: Mutex::new(RecentValues::new()),
+            working_set: Mutex::new(RecentValues::new()),
         }
     }
 
-    fn add_to_working_set(&self, slot: &Arc<Slot>) {
-        let mut slots = self.working_set.lock();
-        if slots.len() == slots.capacity() {
-            slots.retain(|slot| slot.strong_count() > 0);
-            let kept = slots.len();
-            slots.reserve(kept);
-        }
-        slots.push(Arc::downgrade(slot));
-    }
-
-    fn add_to_latest(&self, slot: &Arc<Slot>, bytes: usize) {
-        let mut latest = self.latest.lock();
-        latest.slots.push_back((Arc::downgrade(slot), bytes));
-        latest.bytes += bytes;
+    fn add(&self, slot: &Arc<Slot>, bytes: usize, to_working_set: bool) {
+        let (mut queue, bytes_max) = if to_working_set {
+            (self.working_set.lock(), WORKING_SET_BYTES_MAX)
+        } else {
+            (self.latest.lock(), LATEST_BYTES_MAX)
+        };
+        queue.slots.push_back((Arc::downgrade(slot), bytes));
+        queue.bytes += bytes;
         let mut evicted = Vec::new();
-        while latest.bytes > LATEST_BYTES_MAX
-            && latest.slots.len() > LATEST_MIN
-            && let Some((oldest, bytes)) = latest.slots.pop_front()
+        while queue.bytes > bytes_max
+            && queue.slots.len() > LATEST_MIN
+            && let Some((oldest, bytes)) = queue.slots.pop_front()
         {
-            latest.bytes -= bytes;
+            queue.bytes -= bytes;
             evicted.extend(oldest.upgrade());
         }
         // Release the lock first: dropping a value takes microseconds and must not block other threads.
-        drop(latest);
+        drop(queue);
         for slot in evicted {
             let mut state = slot.lock();
-            let value = if state.in_working_set { None } else { state.value.take() };
+            let value = if state.in_working_set == to_working_set {
+                state.value.take()
+            } else {
+                None
+            };
             drop((state, value));
         }
     }
@@ -144,9 +146,11 @@ impl ValueCache {
         for slot in &latest {
             evict_if_unused(slot);
         }
-        let mut slots = std::mem::take(&mut *self.working_set.lock());
-        slots.retain(evict_if_unused);
-        self.working_set.lock().append(&mut slots);
+        let mut slots = std::mem::replace(&mut *self.working_set.lock(), RecentValues::new()).slots;
+        slots.retain(|(slot, _)| evict_if_unused(slot));
+        let mut working_set = self.working_set.lock();
+        working_set.bytes += slots.iter().map(|(_, bytes)| bytes).sum::<usize>();
+        working_set.slots.append(&mut slots);
     }
 }
 

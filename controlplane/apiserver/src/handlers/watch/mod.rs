@@ -25,6 +25,7 @@ pub use crate::deprecated::watch::*;
 use crate::handlers::former_namespace::oldest_allowed_after;
 use crate::handlers::get;
 use crate::handlers::list::Selection;
+use crate::handlers::node_redaction::Redaction;
 use crate::message::call::{ApiResponse, AuthorizedRequest, Body};
 use crate::message::negotiate::{Encoding, Form};
 use crate::message::table::{self, Include};
@@ -35,6 +36,10 @@ use crate::storage::{definitions, versions};
 /// The media type of a watch whose events are protobuf.
 const PROTOBUF_STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 const BOOKMARK_EVERY: Duration = Duration::from_secs(60);
+/// The time within which a bookmark follows an omitted event, so that the client can resume from the events in memory.
+const BOOKMARK_AFTER_OMISSION: Duration = Duration::from_secs(15);
+/// The format ID of redacted events, which no other format has.
+const REDACTED_FORMAT: u32 = 1 << 15;
 const SECONDS_MIN: u64 = 1800;
 const SECONDS_MAX: u64 = 366 * 24 * 3600;
 /// Small events are batched into chunks of about this size.
@@ -113,6 +118,16 @@ pub(crate) async fn start(
     kind: &Arc<Kind>,
     may_be_binary: bool,
 ) -> Result<(Encoding, BoxStream<'static, Bytes>), ApiError> {
+    start_redacted(authorized, kind, may_be_binary, None).await
+}
+
+/// Like [`start`]. With a `redaction`, events contain only the part of each object that it returns.
+pub(crate) async fn start_redacted(
+    authorized: &AuthorizedRequest<'_>,
+    kind: &Arc<Kind>,
+    may_be_binary: bool,
+    redaction: Option<Redaction>,
+) -> Result<(Encoding, BoxStream<'static, Bytes>), ApiError> {
     let format = authorized.choose(true)?;
     if format.encoding == Encoding::Yaml || (format.encoding == Encoding::Protobuf && !may_be_binary) {
         return Err(crate::message::negotiate::not_acceptable());
@@ -144,7 +159,8 @@ pub(crate) async fn start(
         kind: Arc::clone(kind),
         selection,
         name,
-        form: format.form,
+        form: if redaction.is_some() { Form::Object } else { format.form },
+        redaction,
         encoding: format.encoding,
         include,
         bookmarks,
@@ -202,6 +218,7 @@ struct Watch {
     selection: Selection,
     name: Option<String>,
     form: Form,
+    redaction: Option<Redaction>,
     encoding: Encoding,
     include: Include,
     bookmarks: bool,
@@ -276,6 +293,10 @@ impl Watch {
             .watch(prefix, after)
             .await
             .map_err(|error| watch_error(&error))?;
+        let watcher = match self.selection.index_term(&self.kind) {
+            Some(term) => watcher.with_term(term),
+            None => watcher,
+        };
         self.watcher = Some(watcher.that_may_be_slow());
         Ok(())
     }
@@ -285,28 +306,36 @@ impl Watch {
         let mut chunk = BytesMut::new();
         let (mut last, mut has_more) = (None, false);
         let snapshot = initial.snapshot.clone();
-        for (count, record) in snapshot
-            .view
-            .range(&initial.prefix, initial.after.as_deref())
-            .enumerate()
-        {
+        let (prefix, after, term) = (
+            initial.prefix.clone(),
+            initial.after.take(),
+            self.selection.index_term(&self.kind),
+        );
+        let is_sent = |record: &&Arc<Record>| Some(&record.key) <= after.as_ref();
+        let records = match &term {
+            None => snapshot.view.range(&prefix, after.as_deref()),
+            Some(term) => Box::new(snapshot.view.by_term(term, &prefix).skip_while(is_sent)),
+        };
+        for (count, record) in records.enumerate() {
             if count >= self.scan_batch_size() || chunk.len() >= CHUNK_BYTES || !self.queue.is_empty() {
                 has_more = true;
                 break;
             }
             if let Some(object) = self.object(record).filter(|object| self.matches(object)) {
-                let line = if record.value.len() >= SHARED_BYTES_MIN && self.kind.custom.is_none() {
-                    let id = (
-                        record.key.clone(),
-                        record.revision,
-                        self.format_id(WatchEventType::Added),
-                    );
-                    self.server.initial_events.get(id, || {
+                let line =
+                    if record.value.len() >= SHARED_BYTES_MIN && self.kind.custom.is_none() && self.redaction.is_none()
+                    {
+                        let id = (
+                            record.key.clone(),
+                            record.revision,
+                            self.format_id(WatchEventType::Added),
+                        );
+                        self.server.initial_events.get(id, || {
+                            self.encode_event(WatchEventType::Added, &object, object.resource_version)
+                        })
+                    } else {
                         self.encode_event(WatchEventType::Added, &object, object.resource_version)
-                    })
-                } else {
-                    self.encode_event(WatchEventType::Added, &object, object.resource_version)
-                };
+                    };
                 self.headers_sent = true;
                 self.add(&mut chunk, line);
             }
@@ -494,7 +523,38 @@ impl Watch {
         self.ended = self.deadline.passed();
     }
 
+    /// Encodes a change for a watch that has a redaction, and therefore no selectors. An omitted event is empty.
+    fn encode_redacted_change(&self, event: &Event, redaction: &Redaction) -> Option<Bytes> {
+        let event_type = transition(event.kind, event.previous.as_ref().map(|_| true), true)?;
+        let object = self.object(&event.record)?;
+        if !redaction.is_same_for_other_nodes(&object) {
+            return Some(self.encode_event(event_type, &object, event.revision));
+        }
+        let mut encoded = event.encoded.lock();
+        if let Some((_, line)) = encoded.iter().find(|(id, _)| *id == REDACTED_FORMAT) {
+            return Some(line.clone());
+        }
+        let previous = event.previous.as_ref().and_then(|record| self.object(record));
+        let line = if event.kind == EventKind::Put && previous.is_some_and(|old| redaction.hides_change(&old, &object))
+        {
+            Bytes::new()
+        } else {
+            self.encode_event(event_type, &object, event.revision)
+        };
+        encoded.push((REDACTED_FORMAT, line.clone()));
+        Some(line)
+    }
+
     fn encode_change(&mut self, event: &Event) -> Option<Bytes> {
+        if let Some(redaction) = &self.redaction {
+            let line = self
+                .encode_redacted_change(event, redaction)
+                .filter(|line| !line.is_empty());
+            if line.is_none() && self.next_bookmark.left() > BOOKMARK_AFTER_OMISSION {
+                self.next_bookmark = Deadline::after(BOOKMARK_AFTER_OMISSION);
+            }
+            return line;
+        }
         // a watch without selectors need not decode the objects if another watch has already encoded the change
         if self.kind.custom.is_none() && self.name.is_none() && self.selection.is_everything() {
             let event_type = transition(event.kind, event.previous.as_ref().map(|_| true), true)?;
@@ -558,6 +618,9 @@ impl Watch {
     }
 
     fn encode_event(&self, event_type: WatchEventType, object: &Object, revision: u64) -> Bytes {
+        if let Some(redaction) = &self.redaction {
+            return self.frame(event_type.as_str(), &at_revision(redaction.apply(object), revision));
+        }
         if self.encoding == Encoding::Protobuf {
             let value = match self.form {
                 Form::Object if revision == object.resource_version => encode::shared_value(object, &self.kind),
