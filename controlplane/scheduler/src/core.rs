@@ -260,7 +260,7 @@ impl Core {
         }
         self.nodes.labels_mut().set(pod);
         if needs_recount {
-            let mut info = PodInfo::of(pod).into_placed();
+            let mut info = PodInfo::of_placed(pod);
             if !self.copies_labels {
                 info.labels = BTreeMap::new();
             }

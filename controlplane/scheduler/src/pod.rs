@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use trierarch_api::Object;
 use trierarch_api::selector::LabelSelector;
 
@@ -181,7 +182,23 @@ fn entries(value: &Value) -> impl Iterator<Item = &Value> {
 impl PodInfo {
     /// Parses a pod.
     pub fn of(pod: &Object) -> Self {
-        let value = pod.spec_and_status();
+        Self::read(pod, &pod.spec_and_status())
+    }
+
+    /// Reads a pod that occupies a node. A new leader reads all of them before it can schedule, so the parts that do not
+    /// affect other pods are not parsed.
+    pub(crate) fn of_placed(pod: &Object) -> Self {
+        let members: BTreeMap<&str, &RawValue> = serde_json::from_slice(pod.spec_json()).unwrap_or_default();
+        let mut value = serde_json::json!({"metadata": {"name": pod.name}, "spec": {}});
+        for (name, json) in members {
+            if name != "tolerations" && (name != "volumes" || pod.pod().has_claims) {
+                value["spec"][name] = serde_json::from_str(json.get()).unwrap_or_default();
+            }
+        }
+        Self::read(pod, &value).into_placed()
+    }
+
+    fn read(pod: &Object, value: &Value) -> Self {
         let spec = &value["spec"];
         let (request, scored) = pod_request(spec);
         let affinity = &spec["affinity"];
@@ -253,7 +270,7 @@ impl PodInfo {
             near: entries(&affinity["podAffinity"][required]).map(term).collect(),
             away: entries(&affinity["podAntiAffinity"][required]).map(term).collect(),
             prefers,
-            claims: trierarch_api::volumes::claim_names(&value).collect(),
+            claims: trierarch_api::volumes::claim_names(value).collect(),
             volume_terms: Vec::new(),
             owner: pod.controller().map(|owner| owner.uid.0.clone()),
         }

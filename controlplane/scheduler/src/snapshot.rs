@@ -119,13 +119,15 @@ pub struct Nodes {
     by_name: HashMap<String, usize>,
     /// The row index of each placed pod's node, by pod UID.
     placed: HashMap<String, usize>,
+    /// For each controller's UID, the number of its pods on each row. Terminating pods do not count.
+    replicas: HashMap<String, BTreeMap<usize, i64>>,
     /// The number of rows that have a Node object.
     node_count: usize,
     /// The number of placed pods with required anti-affinity. While it is zero, the check for them is skipped.
     with_anti_affinity: usize,
-    /// The number of placed pods that affect the affinity score: those with preferred affinity or anti-affinity, or
+    /// The placed pods that affect the affinity score, by UID: those with preferred affinity or anti-affinity, or
     /// required affinity.
-    with_scored_affinity: usize,
+    with_scored_affinity: HashMap<String, Arc<PodInfo>>,
     /// The pod counts per topology domain, for anti-affinity and spread constraints. It is unrelated to row indexes.
     index: Index,
     /// The labels of the placed pods. A node's labels are in its row.
@@ -156,12 +158,22 @@ impl Nodes {
 
     /// Returns whether any placed pod has affinity terms that affect the scores of other pods.
     pub fn has_scored_affinity(&self) -> bool {
-        self.with_scored_affinity > 0
+        !self.with_scored_affinity.is_empty()
     }
 
-    /// Builds the per-domain pod counts that are needed to check anti-affinity and hard spread constraints for `pod`.
+    /// Returns the placed pods whose affinity terms affect the scores of other pods.
+    pub(crate) fn pods_with_scored_affinity(&self) -> impl Iterator<Item = &Arc<PodInfo>> {
+        self.with_scored_affinity.values()
+    }
+
+    /// Returns the row on which a pod is placed.
+    pub(crate) fn row_of(&self, pod: &PodInfo) -> Option<&NodeRow> {
+        self.rows.get(*self.placed.get(&pod.id.uid)?)
+    }
+
+    /// Builds the per-domain pod counts that are needed to check anti-affinity and spread constraints for `pod`.
     pub fn prepare(&mut self, pod: &PodInfo) {
-        let needs_counts = !pod.away.is_empty() || pod.spread.iter().any(|spread| spread.hard);
+        let needs_counts = !pod.away.is_empty() || !pod.spread.is_empty() || !pod.prefers.is_empty();
         if needs_counts || self.has_anti_affinity() {
             self.index.prepare(pod, &self.rows, &self.labels);
         }
@@ -176,6 +188,11 @@ impl Nodes {
     /// Returns the number of distinct required anti-affinity terms of placed pods that the topology counts hold.
     pub(crate) fn anti_affinity_terms(&self) -> usize {
         self.index.anti_affinity_terms()
+    }
+
+    /// Returns the number of a controller's pods on each row that has any.
+    pub(crate) fn replicas(&self, owner: &str) -> Option<&BTreeMap<usize, i64>> {
+        self.replicas.get(owner)
     }
 
     /// Returns the labels of the placed pods.
@@ -234,8 +251,11 @@ impl Nodes {
         let index = self.row_for(node);
         self.placed.insert(pod.id.uid.clone(), index);
         self.with_anti_affinity += usize::from(!pod.away.is_empty());
-        self.with_scored_affinity += usize::from(!pod.prefers.is_empty() || !pod.near.is_empty());
+        if !pod.prefers.is_empty() || !pod.near.is_empty() {
+            self.with_scored_affinity.insert(pod.id.uid.clone(), Arc::clone(&pod));
+        }
         self.index.count(&pod, index, &self.rows, &self.labels, 1);
+        count_replica(&mut self.replicas, &pod, index, 1);
         self.rows[index].add(pod);
     }
 
@@ -246,8 +266,9 @@ impl Nodes {
         };
         if let Some(pod) = self.rows[index].remove(id) {
             self.with_anti_affinity -= usize::from(!pod.away.is_empty());
-            self.with_scored_affinity -= usize::from(!pod.prefers.is_empty() || !pod.near.is_empty());
+            self.with_scored_affinity.remove(&id.uid);
             self.index.count(&pod, index, &self.rows, &self.labels, -1);
+            count_replica(&mut self.replicas, &pod, index, -1);
         }
         if !self.rows[index].present && self.rows[index].pods.is_empty() {
             self.drop_row(index);
@@ -280,8 +301,23 @@ impl Nodes {
         if let Some(moved) = self.rows.get(index) {
             self.by_name.insert(moved.name.clone(), index);
             for pod in &moved.pods {
+                count_replica(&mut self.replicas, pod, self.rows.len(), -1);
+                count_replica(&mut self.replicas, pod, index, 1);
                 self.placed.insert(pod.id.uid.clone(), index);
             }
         }
+    }
+}
+
+fn count_replica(replicas: &mut HashMap<String, BTreeMap<usize, i64>>, pod: &PodInfo, row: usize, change: i64) {
+    let Some(owner) = pod.owner.as_ref().filter(|_| !pod.deleting) else {
+        return;
+    };
+    let rows = replicas.entry(owner.clone()).or_default();
+    let count = rows.remove(&row).unwrap_or(0) + change;
+    if count > 0 {
+        rows.insert(row, count);
+    } else if rows.is_empty() {
+        replicas.remove(owner);
     }
 }

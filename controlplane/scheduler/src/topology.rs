@@ -135,7 +135,7 @@ impl Index {
         self.anti_affinity_counts.len()
     }
 
-    /// Builds the counts that are needed to check anti-affinity and hard spread constraints for `pod`.
+    /// Builds the counts that are needed to check anti-affinity and spread constraints for `pod`.
     pub(crate) fn prepare(&mut self, pod: &PodInfo, rows: &[NodeRow], labels: &PlacedLabels) {
         if !self.built {
             self.invalidate();
@@ -146,12 +146,9 @@ impl Index {
                 }
             }
         }
-        let hard = pod
-            .spread
-            .iter()
-            .filter(|spread| spread.hard)
-            .map(|spread| PodGroup::spread(spread, pod));
-        let groups: Vec<PodGroup> = hard.chain(pod.away.iter().map(PodGroup::term)).collect();
+        let spreads = pod.spread.iter().map(|spread| PodGroup::spread(spread, pod));
+        let terms = pod.away.iter().chain(pod.prefers.iter().map(|(_, term)| term));
+        let groups: Vec<PodGroup> = spreads.chain(terms.map(PodGroup::term)).collect();
         let missing = groups.iter().filter(|group| !self.members.contains_key(group)).count();
         if missing > 0 && self.members.len() + missing > GROUPS_MAX {
             self.members.clear();
@@ -271,6 +268,11 @@ impl Counts<'_> {
     /// Returns the minimum count of all domains, or 0 if there are none.
     pub(crate) fn min_count(&self) -> i64 {
         self.counts.iter().copied().min().unwrap_or(0)
+    }
+
+    /// Returns the maximum count of all domains, or 0 if there are none.
+    pub(crate) fn max_count(&self) -> i64 {
+        self.counts.iter().copied().max().unwrap_or(0)
     }
 
     /// Returns the number of domains.

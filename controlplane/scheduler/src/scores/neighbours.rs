@@ -3,7 +3,8 @@
 use std::collections::HashMap;
 
 use crate::pod::{PodInfo, PodTerm};
-use crate::snapshot::Nodes;
+use crate::snapshot::{NodeRow, Nodes};
+use crate::topology::PodGroup;
 
 /// The weight of a placed pod's required affinity term that matches the incoming pod.
 const REQUIRED_WEIGHT: i64 = 1;
@@ -15,40 +16,44 @@ pub(super) fn prepare(pod: &PodInfo, nodes: &Nodes, candidates: &[usize], raw: &
     if pod.prefers.is_empty() && !nodes.has_scored_affinity() {
         return false;
     }
-    let mut domains: HashMap<(&str, &str), i64> = HashMap::new();
-    for row in nodes.rows() {
-        let mut add = |term: &PodTerm, weight: i64| {
-            if let Some((key, value)) = row.labels.get_key_value(&term.topology_key) {
-                *domains.entry((key, value)).or_default() += weight;
+    raw.resize(candidates.len(), 0);
+    let mut domains = Domains::new();
+    for (weight, term) in &pod.prefers {
+        if let Some(counts) = nodes.members(&PodGroup::term(term)) {
+            for (sum, index) in raw.iter_mut().zip(candidates) {
+                *sum += weight * counts.at(*index).unwrap_or(0);
             }
-        };
-        for other in &row.pods {
-            for (weight, term) in pod
-                .prefers
-                .iter()
-                .filter(|(_, term)| term.selects(other, nodes.labels()))
+            continue;
+        }
+        for row in nodes.rows() {
+            let selected = row.pods.iter().filter(|other| term.selects(other, nodes.labels()));
+            add(&mut domains, row, term, selected.map(|_| weight).sum());
+        }
+    }
+    for other in nodes.pods_with_scored_affinity() {
+        let preferred = other.prefers.iter().map(|(weight, term)| (*weight, term));
+        for (weight, term) in preferred.chain(other.near.iter().map(|term| (REQUIRED_WEIGHT, term))) {
+            if term.selects(pod, nodes.labels())
+                && let Some(row) = nodes.row_of(other)
             {
-                add(term, *weight);
-            }
-            for (weight, term) in other
-                .prefers
-                .iter()
-                .filter(|(_, term)| term.selects(pod, nodes.labels()))
-            {
-                add(term, *weight);
-            }
-            for term in other.near.iter().filter(|term| term.selects(pod, nodes.labels())) {
-                add(term, REQUIRED_WEIGHT);
+                add(&mut domains, row, term, weight);
             }
         }
     }
-    raw.extend(candidates.iter().map(|index| {
-        let labels = &nodes.rows()[*index].labels;
-        domains
-            .iter()
-            .filter(|((key, value), _)| labels.get(*key).is_some_and(|node_value| node_value == value))
-            .map(|(_, weight)| weight)
-            .sum::<i64>()
-    }));
+    for (key, weights) in domains {
+        for (sum, index) in raw.iter_mut().zip(candidates) {
+            let value = nodes.rows()[*index].labels.get(key);
+            *sum += value.and_then(|value| weights.get(value)).unwrap_or(&0);
+        }
+    }
     true
+}
+
+/// The sum of the weights for each topology key and value.
+type Domains<'a> = HashMap<&'a String, HashMap<&'a String, i64>>;
+
+fn add<'a>(domains: &mut Domains<'a>, row: &'a NodeRow, term: &PodTerm, weight: i64) {
+    if let Some((key, value)) = row.labels.get_key_value(&term.topology_key) {
+        *domains.entry(key).or_default().entry(value).or_default() += weight;
+    }
 }

@@ -1,11 +1,12 @@
 //! Scores a pod's soft topology spread constraints. If the pod has no constraints, spreads its controller's replicas
 //! over nodes and zones.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
 use crate::filters::count_matching_pods;
 use crate::pod::{PodInfo, Spread};
-use crate::snapshot::{NodeRow, Nodes};
+use crate::snapshot::Nodes;
+use crate::topology::PodGroup;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 /// Kubernetes' default constraints have a `maxSkew` of 3 for nodes and 5 for zones, so a node has more weight than a
@@ -26,6 +27,13 @@ pub(super) fn prepare(pod: &PodInfo, nodes: &Nodes, candidates: &[usize], raw: &
     }
     raw.resize(candidates.len(), 0);
     for spread in soft {
+        if let Some(counts) = nodes.members(&PodGroup::spread(spread, pod)) {
+            let worst = counts.max_count() + 1;
+            for (pod_count, index) in raw.iter_mut().zip(candidates) {
+                *pod_count += counts.at(*index).unwrap_or(worst);
+            }
+            continue;
+        }
         let mut domains: HashMap<&str, i64> = HashMap::new();
         for row in nodes.rows() {
             if let Some(domain) = row.labels.get(&spread.topology_key) {
@@ -47,26 +55,21 @@ pub(super) fn prepare(pod: &PodInfo, nodes: &Nodes, candidates: &[usize], raw: &
 
 fn by_owner(pod: &PodInfo, nodes: &Nodes, candidates: &[usize], raw: &mut Vec<i64>) -> bool {
     let Some(owner) = &pod.owner else { return false };
-    let rows = nodes.rows();
-    let replicas = |row: &NodeRow| {
-        let siblings = row
-            .pods
-            .iter()
-            .filter(|other| !other.deleting && other.owner.as_ref() == Some(owner))
-            .count();
-        i64::try_from(siblings).unwrap_or(i64::MAX)
-    };
-    raw.extend(candidates.iter().map(|index| NODE_WEIGHT * replicas(&rows[*index])));
-    if candidates.iter().any(|index| rows[*index].labels.contains_key(ZONE)) {
-        let mut zones: HashMap<&str, i64> = HashMap::new();
-        for index in candidates {
-            if let Some(zone) = rows[*index].labels.get(ZONE) {
-                *zones.entry(zone).or_default() += replicas(&rows[*index]);
-            }
+    let by_row = nodes.replicas(owner);
+    let zone = |index: &usize| nodes.rows()[*index].labels.get(ZONE);
+    let mut zones = BTreeMap::<&String, i64>::new();
+    for index in candidates {
+        let replicas = by_row.and_then(|rows| rows.get(index)).copied().unwrap_or(0);
+        raw.push(NODE_WEIGHT * replicas);
+        if replicas > 0
+            && let Some(zone) = zone(index)
+        {
+            *zones.entry(zone).or_default() += replicas;
         }
+    }
+    if !zones.is_empty() {
         for (weighted_count, index) in raw.iter_mut().zip(candidates) {
-            let zone = rows[*index].labels.get(ZONE);
-            *weighted_count += ZONE_WEIGHT * zone.and_then(|zone| zones.get(zone.as_str())).copied().unwrap_or(0);
+            *weighted_count += ZONE_WEIGHT * zone(index).and_then(|zone| zones.get(zone)).copied().unwrap_or(0);
         }
     }
     true
