@@ -16,7 +16,7 @@ use trierarch_scheduler::{PodId, SchedulerCluster};
 use crate::extension_servers::ExtensionServers;
 
 /// The maximum number of changes queued for a subscriber. If more arrive, the subscriber must resync.
-const BACKLOG: usize = 4096;
+const BACKLOG: usize = 16_384;
 
 const PODS: GroupResource = GroupResource::new("", "pods");
 const EVENTS: GroupResource = GroupResource::new("", "events");
@@ -79,7 +79,8 @@ impl InProcess {
     ) -> mpsc::Receiver<N> {
         let mut source = self.local.subscribe(BACKLOG);
         let (sender, receiver) = mpsc::channel(BACKLOG);
-        tokio::spawn(async move {
+        // With tokio's usual budget, a busy thread would forward only 64 changes each time that it runs this task.
+        tokio::spawn(tokio::task::unconstrained(async move {
             while let Some(notification) = tokio::select! {
                 heard = source.recv() => heard,
                 () = sender.closed() => None,
@@ -88,7 +89,7 @@ impl InProcess {
                     break;
                 }
             }
-        });
+        }));
         receiver
     }
 }

@@ -10,8 +10,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use futures::future::OptionFuture;
 use tokio::io::AsyncWriteExt as _;
-use tokio::sync::watch;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use trierarch_api::ping;
@@ -30,6 +31,8 @@ const LATE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Lease renewals are batched, because each write keeps Raft's heartbeats fast for a second. A large cluster renews in
 /// groups of this size.
 const RENEWALS_AT_ONCE: usize = 100;
+/// The maximum number of concurrent connection attempts. Thousands of handshakes at once would all time out.
+const CONNECTS_MAX: usize = 128;
 
 type Stream = rustls::StreamOwned<rustls::ClientConnection, std::net::TcpStream>;
 
@@ -42,6 +45,7 @@ pub(crate) async fn ping_nodes(
 ) {
     let (mut connections, mut connecting) = (HashMap::<String, PingConnection<Stream>>::new(), JoinSet::new());
     let (mut round, mut next_scan) = (*rounds.borrow_and_update(), 0);
+    let (connect_slots, mut next_poll) = (Arc::new(Semaphore::new(CONNECTS_MAX)), None);
     loop {
         if round >= next_scan && connecting.is_empty() {
             next_scan = round + ping::PER_RENEWAL;
@@ -54,8 +58,11 @@ pub(crate) async fn ping_nodes(
                     .filter(|node| !connections.contains_key(&node.name))
                     .filter_map(|node| agent::endpoint_of(node))
                 {
-                    let server = Arc::clone(&server);
-                    connecting.spawn(async move { (connect(&server, &node).await, node.node, group) });
+                    let (server, slots) = (Arc::clone(&server), Arc::clone(&connect_slots));
+                    connecting.spawn(async move {
+                        let _slot = slots.acquire().await;
+                        (connect(&server, &node).await, node.node, group)
+                    });
                 }
             }
         }
@@ -64,7 +71,7 @@ pub(crate) async fn ping_nodes(
                 Ok(()) => true,
                 Err(_ended) => return,
             },
-            () = tokio::time::sleep(LATE_POLL_INTERVAL), if connections.values().any(|connection| connection.is_late) => false,
+            Some(()) = OptionFuture::from(next_poll.map(tokio::time::sleep_until)) => false,
             Some(Ok((stream, node, group))) = connecting.join_next() => {
                 match stream.and_then(|stream| Ok(PingConnection::begin(stream, &node, group, liveness.clone(), Instant::now())?)) {
                     Ok(connection) => connections.extend([(node, connection)]),
@@ -85,6 +92,8 @@ pub(crate) async fn ping_nodes(
                 .inspect_err(|error| tracing::debug!(node, %error, "Stopped pinging a node"))
                 .is_ok()
         });
+        let is_any_late = connections.values().any(|connection| connection.is_late);
+        next_poll = is_any_late.then(|| Instant::now() + LATE_POLL_INTERVAL);
     }
 }
 

@@ -266,8 +266,13 @@ fn reserved(view: &dyn Snapshot, masters: Reserved, node: Option<&str>) -> Reser
         .list(&NODES, None)
         .into_iter()
         .filter(|other| node != Some(other.name.as_str()));
-    let node_addresses = others
-        .flat_map(|other| addresses(&other.value()))
+    struct Addresses(Vec<String>);
+    let all = Vec::from_iter(
+        others.map(|other| other.derived(|| Addresses(addresses(&other.spec_and_status()).into_iter().collect()))),
+    );
+    let node_addresses = all
+        .iter()
+        .flat_map(|addresses| &addresses.0)
         .filter_map(|address| address.parse().ok())
         .collect();
     Reserved {

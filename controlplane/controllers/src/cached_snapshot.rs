@@ -6,6 +6,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use trierarch_api::{GroupResource, IndexTerm, Object, Registry, Snapshot};
 
+use crate::index::Index;
+
 /// The maximum number of cached lists. The cache is searched linearly.
 const LISTS_MAX: usize = 16;
 
@@ -13,6 +15,7 @@ const LISTS_MAX: usize = 16;
 pub(crate) struct CachedSnapshot<'a> {
     snapshot: &'a dyn Snapshot,
     cache: Mutex<ListCache>,
+    index: Option<&'a Index>,
 }
 
 #[derive(Default)]
@@ -26,6 +29,14 @@ impl<'a> CachedSnapshot<'a> {
         Self {
             snapshot,
             cache: Mutex::default(),
+            index: None,
+        }
+    }
+
+    pub(crate) fn with_index(self, index: &'a Index) -> Self {
+        Self {
+            index: Some(index),
+            ..self
         }
     }
 }
@@ -58,6 +69,10 @@ impl Snapshot for CachedSnapshot<'_> {
 
     fn by_term(&self, resource: &GroupResource, namespace: Option<&str>, term: &IndexTerm) -> Vec<Arc<Object>> {
         self.snapshot.by_term(resource, namespace, term)
+    }
+
+    fn attached_index(&self) -> Option<&dyn std::any::Any> {
+        Some(self.index?)
     }
 
     fn all_by_term(&self, registry: &Registry, term: &IndexTerm) -> Vec<Arc<Object>> {

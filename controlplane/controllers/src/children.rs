@@ -28,7 +28,7 @@ pub(crate) fn claim(
     filter: &dyn Fn(&Object) -> bool,
 ) -> Result<Vec<Arc<Object>>, Box<Plan>> {
     let (selector, mut owned, mut actions) = (selector(owner), Vec::new(), Vec::new());
-    for child in view.list(resource, Some(&owner.namespace)) {
+    for child in crate::index::claimable(view, resource, owner) {
         let is_controlled = child.controller().map(|controller| controller.uid == owner.uid);
         if is_controlled == Some(false) {
             continue;

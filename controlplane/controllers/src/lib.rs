@@ -43,12 +43,14 @@ mod flow_control;
 pub mod garbage_collector;
 mod gateway;
 mod history;
+mod index;
 mod job;
 mod keys;
 pub mod manager;
 mod names;
 pub mod namespace;
 mod node_addresses;
+mod node_facts;
 pub mod node_ipam;
 pub mod node_lifecycle;
 #[cfg(test)]
@@ -129,6 +131,7 @@ pub fn all_with_liveness(
             elected_at,
         )),
         Arc::new(taint_eviction::AfterReconnect {
+            evictions_stop: Default::default(),
             liveness: node_liveness.clone(),
             elected_at,
         }),

@@ -4,17 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, Arbiter};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
-use trierarch_api::ObjectKey;
+use trierarch_api::{ObjectKey, Snapshot};
 
 use crate::cached_snapshot::CachedSnapshot;
 use crate::clock::Clock;
 use crate::cluster::{Cluster, Notice};
 use crate::events::Recorders;
+use crate::index::Index;
 use crate::runner::{Controller, Runner, Running, SharedQueue, Stop};
 
 /// The maximum number of changes that are dispatched with one snapshot.
-const NOTICE_BATCH_MAX: usize = 128;
+const NOTICE_BATCH_MAX: usize = 2048;
 
 /// The settings of the controllers.
 #[derive(Clone, Debug)]
@@ -73,6 +75,7 @@ impl Manager {
         arbiter.spawn(async move {
             // Subscribe first, so that no change is missed between the initial list and the start of the stream.
             let changes = cluster.subscribe();
+            let index = Arc::<Mutex<Index>>::default();
             let recorders = Arc::new(Recorders::start(Arc::clone(&cluster), clock.clone()));
             let running: Vec<Running> = controllers
                 .into_iter()
@@ -85,6 +88,7 @@ impl Manager {
                         clock.clone(),
                         recorder,
                         queue.clone(),
+                        Arc::clone(&index),
                     )
                     .start();
                     Running {
@@ -98,7 +102,7 @@ impl Manager {
             if ready.send((running.clone(), recorders)).is_err() {
                 return;
             }
-            dispatch(cluster, changes, running, stopped).await;
+            dispatch(cluster, changes, running, index, stopped).await;
         });
         let (running, recorders) = started
             .await
@@ -116,6 +120,7 @@ async fn dispatch(
     cluster: Arc<dyn Cluster>,
     mut changes: tokio::sync::mpsc::Receiver<Notice>,
     running: Vec<Running>,
+    index: Arc<Mutex<Index>>,
     mut stopped: oneshot::Receiver<()>,
 ) {
     for running in &running {
@@ -124,7 +129,7 @@ async fn dispatch(
             actix::spawn(forward_alarms(alarms, running.clone()));
         }
     }
-    wake_all(&*cluster, &running);
+    resync(&*cluster.snapshot(), &mut index.lock(), &running);
     let mut notices = Vec::new();
     loop {
         tokio::select! {
@@ -133,30 +138,12 @@ async fn dispatch(
                 return;
             },
         }
-        let snapshot = cluster.snapshot();
-        let view = CachedSnapshot::new(&*snapshot);
-        for notice in notices.drain(..) {
-            let Notice::Changed(change) = notice else {
-                wake_all(&*cluster, &running);
-                continue;
-            };
-            let deleted = change
-                .old
-                .as_ref()
-                .filter(|_| change.new.is_none())
-                .map(|old| old.key());
-            for running in &running {
-                // Reconcile a deleted object once more, which cancels its timer.
-                let mut keys = Vec::from_iter(
-                    deleted
-                        .as_ref()
-                        .filter(|key| running.queue.0.lock().may_have_timer(key))
-                        .cloned(),
-                );
-                running.controller.wake(&change, &view, &mut keys);
-                running.wake(keys);
-            }
-        }
+        dispatch_batch(
+            &*cluster.snapshot(),
+            &mut index.lock(),
+            &running,
+            std::mem::take(&mut notices),
+        );
         if !changes.is_empty() {
             // Let the runners make progress, however many changes arrive.
             tokio::task::yield_now().await;
@@ -170,14 +157,41 @@ async fn forward_alarms(mut alarms: tokio::sync::mpsc::UnboundedReceiver<ObjectK
     }
 }
 
-fn wake_all(cluster: &dyn Cluster, running: &[Running]) {
-    let view = cluster.snapshot();
-    for running in running {
-        running.wake(running.controller.all(&*view));
-        // The deletions of these objects may be among the dropped changes.
-        let with_timers = running.queue.0.lock().keys_with_timers();
-        running.wake(with_timers);
+fn dispatch_batch(snapshot: &dyn Snapshot, index: &mut Index, running: &[Running], notices: Vec<Notice>) {
+    let mut changes = Vec::with_capacity(notices.len());
+    for notice in notices {
+        match notice {
+            Notice::Changed(change) => {
+                index.apply(&change);
+                changes.push(change);
+            }
+            Notice::Resync => resync(snapshot, index, running),
+        }
     }
+    let view = CachedSnapshot::new(snapshot).with_index(index);
+    for change in changes {
+        let deleted = change
+            .old
+            .as_ref()
+            .filter(|_| change.new.is_none())
+            .map(|old| old.key());
+        for running in running {
+            // Reconcile a deleted object once more, which cancels its timer.
+            let mut keys = Vec::from_iter(
+                deleted
+                    .as_ref()
+                    .filter(|key| running.queue.0.lock().may_have_timer(key))
+                    .cloned(),
+            );
+            running.controller.wake(&change, &view, &mut keys);
+            running.wake(keys);
+        }
+    }
+}
+
+fn resync(snapshot: &dyn Snapshot, index: &mut Index, running: &[Running]) {
+    *index = Index::build(snapshot);
+    running.iter().for_each(|running| running.resync(snapshot));
 }
 
 impl Handle {

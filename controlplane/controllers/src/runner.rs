@@ -17,9 +17,11 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::{Object, ObjectKey, Snapshot};
 
 use crate::action::Plan;
+use crate::cached_snapshot::CachedSnapshot;
 use crate::clock::Clock;
 use crate::cluster::Cluster;
 use crate::events::Recorder;
+use crate::index::Index;
 use crate::perform::{Failure, Outcome, perform};
 use crate::throttle::Throttle;
 use crate::work_queue::WorkQueue;
@@ -28,6 +30,8 @@ use crate::work_queue::WorkQueue;
 const MAILBOX_CAPACITY: usize = 4;
 /// The maximum number of plans that one controller performs concurrently.
 const IN_FLIGHT_MAX: usize = 32;
+/// How long a controller reconciles before it yields the thread to the dispatcher and the other controllers.
+const TIME_SLICE: Duration = Duration::from_millis(5);
 
 /// The inputs of a reconciliation.
 pub struct Context<'a> {
@@ -91,6 +95,8 @@ pub(crate) struct Runner {
     clock: Clock,
     recorder: Recorder,
     queue: SharedQueue,
+    index: Arc<Mutex<Index>>,
+    is_yielding: bool,
     failures: HashMap<ObjectKey, Failure>,
     throttle: Throttle,
     in_flight: usize,
@@ -104,6 +110,7 @@ impl Runner {
         clock: Clock,
         recorder: Recorder,
         queue: SharedQueue,
+        index: Arc<Mutex<Index>>,
     ) -> Self {
         Self {
             controller,
@@ -111,6 +118,8 @@ impl Runner {
             clock,
             recorder,
             queue,
+            index,
+            is_yielding: false,
             failures: HashMap::new(),
             throttle: Throttle::default(),
             in_flight: 0,
@@ -119,14 +128,27 @@ impl Runner {
     }
 
     fn drive(&mut self, ctx: &mut ActorShell<Self>) {
+        if self.is_yielding {
+            return;
+        }
+        let (index, slice_end) = (Arc::clone(&self.index), (self.clock)() + TIME_SLICE);
         while self.in_flight < IN_FLIGHT_MAX {
             let now = (self.clock)();
+            if now > slice_end {
+                self.is_yielding = true;
+                ctx.run_later(Duration::ZERO, |runner, ctx| {
+                    runner.is_yielding = false;
+                    runner.drive(ctx);
+                });
+                return;
+            }
             let Some(key) = self.queue.0.lock().take(now) else {
                 break;
             };
-            let view = self.cluster.snapshot();
+            let (snapshot, index) = (self.cluster.snapshot(), index.lock());
+            let view = CachedSnapshot::new(&*snapshot).with_index(&index);
             let context = Context {
-                view: &*view,
+                view: &view,
                 now,
                 failure: self.failures.get(&key),
             };
@@ -303,6 +325,20 @@ impl Running {
                 queue.add_since(key, Some(now));
             }
         }
+        self.kick();
+    }
+
+    /// Queues all keys of the controller, behind those of changes.
+    pub(crate) fn resync(&self, view: &dyn Snapshot) {
+        let mut keys = self.controller.all(view);
+        let mut queue = self.queue.0.lock();
+        // The deletions of these objects may be among the dropped changes.
+        keys.extend(queue.keys_with_timers());
+        queue.add_to_backlog(keys);
+        self.kick();
+    }
+
+    fn kick(&self) {
         if let Err(error) = self.runner.try_send(Kick) {
             tracing::trace!(controller = self.controller.name(), error = %error, "Skipped waking the runner because its mailbox is full or closed");
         }

@@ -20,6 +20,10 @@ const IDLE_CAPACITY: usize = 64;
 #[derive(Default)]
 pub struct WorkQueue {
     ready: VecDeque<ObjectKey>,
+    /// The keys of a resync. Few of them need any write, so they join `ready` one by one and do not delay new changes.
+    backlog: VecDeque<ObjectKey>,
+    /// The key that last left `backlog`, while it waits in `ready`.
+    promoted: Option<ObjectKey>,
     /// The keys that wait in `ready`, or that were added again while being processed, and since when if that is known.
     dirty: HashMap<ObjectKey, Option<Timestamp>>,
     processing: HashSet<ObjectKey>,
@@ -50,6 +54,13 @@ impl WorkQueue {
         if !self.processing.contains(&key) {
             self.ready.push_back(key);
         }
+    }
+
+    /// Queues the keys of a resync. Those that still wait from an earlier resync keep their place.
+    pub(crate) fn add_to_backlog(&mut self, mut keys: Vec<ObjectKey>) {
+        let waiting: HashSet<&ObjectKey> = self.backlog.iter().collect();
+        keys.retain(|key| !waiting.contains(key));
+        self.backlog.extend(keys);
     }
 
     /// Queues a key to be processed at `at`, unless it is already scheduled for an earlier time.
@@ -123,7 +134,7 @@ impl WorkQueue {
 
     /// Returns the number of entries other than timers.
     pub(crate) fn entries(&self) -> usize {
-        self.dirty.len() + self.processing.len() + self.failures.len() + self.short_delays.len()
+        self.dirty.len() + self.backlog.len() + self.processing.len() + self.failures.len() + self.short_delays.len()
     }
 
     /// Adds the queue's metrics, with client-go's names.
@@ -134,7 +145,7 @@ impl WorkQueue {
             .series(&labels, self.adds);
         scrape
             .gauge("workqueue_depth", "Keys that wait in a controller's queue.")
-            .series(&labels, self.dirty.len());
+            .series(&labels, self.dirty.len() + self.backlog.len());
         scrape
             .histogram(
                 "workqueue_queue_duration_seconds",
@@ -162,7 +173,14 @@ impl WorkQueue {
             self.due.remove(&key);
             self.add_since(key, Some(at));
         }
+        while self.promoted.is_none()
+            && let Some(key) = self.backlog.pop_front()
+        {
+            self.promoted = (!self.processing.contains(&key)).then(|| key.clone());
+            self.add_since(key, Some(now));
+        }
         let key = self.ready.pop_front()?;
+        self.promoted.take_if(|promoted| *promoted == key);
         if let Some(since) = self.dirty.remove(&key).flatten() {
             self.waits.observe(now.duration_since(since).as_secs_f64().max(0.0));
         }
@@ -176,7 +194,8 @@ impl WorkQueue {
         if self.dirty.contains_key(key) {
             self.ready.push_back(key.clone());
         }
-        if self.dirty.is_empty() {
+        if self.dirty.is_empty() && self.backlog.is_empty() {
+            self.backlog.shrink_to_fit();
             self.ready.shrink_to(IDLE_CAPACITY);
             self.dirty.shrink_to(IDLE_CAPACITY);
             if self.due.is_empty() {
@@ -193,7 +212,7 @@ impl WorkQueue {
 
     /// Returns whether no key is queued, delayed or being processed.
     pub fn is_idle(&self) -> bool {
-        self.ready.is_empty() && self.processing.is_empty() && self.delayed.is_empty()
+        self.ready.is_empty() && self.backlog.is_empty() && self.processing.is_empty() && self.delayed.is_empty()
     }
 }
 
@@ -209,6 +228,17 @@ mod tests {
 
     fn at(millis: i64) -> Timestamp {
         Timestamp::from_millisecond(millis).unwrap()
+    }
+
+    #[test]
+    fn a_change_overtakes_a_resync() {
+        let key = |name| ObjectKey::new(crate::resources::PODS, "n", name);
+        let mut queue = WorkQueue::default();
+        queue.add_to_backlog(["a", "b"].map(key).into());
+        queue.add_to_backlog(["c", "b"].map(key).into());
+        queue.add(key("new"));
+        let taken = std::iter::from_fn(|| queue.take(Timestamp::UNIX_EPOCH));
+        assert_eq!(Vec::from_iter(taken), ["new", "a", "b", "c"].map(key));
     }
 
     #[test]

@@ -24,7 +24,6 @@ use crate::action::{Action, Plan, Report, StatusWrite};
 use crate::children::as_count;
 use crate::events::seconds;
 use crate::pod_facts::is_true;
-use crate::resources::PODS;
 use crate::runner::{Context, Controller};
 use crate::scalable::Scalable;
 use crate::{conditions, keys};
@@ -170,7 +169,7 @@ impl Autoscalers {
             conditions::set(status, "ScalingActive", false, reason, now);
             return Some(Vec::new());
         }
-        let mut pods = context.view.list(&PODS, Some(namespace));
+        let mut pods = crate::index::pods_matching(context.view, namespace, &target.selector);
         pods.retain(|pod| target.selector.matches(&pod.labels));
         let overlapping = self.selectors.lock().overlapping(autoscaler, &pods);
         // As in Kubernetes, the bounds are enforced even then.

@@ -111,7 +111,7 @@ fn pods_that_became_unready_under_load_cause_a_scale_up() {
     let (world, started) = (&fixture.world, seconds(fixture.world.cluster.now()));
     world.wait(480);
     let unready = json!({"type": "Ready", "status": "False", "lastTransitionTime": seconds(world.cluster.now())});
-    for pod in world.cluster.list(&PODS) {
+    for pod in world.cluster.list(&crate::resources::PODS) {
         world.edit(
             &pod.key(),
             json!({"status": {"startTime": started, "conditions": [unready]}}),

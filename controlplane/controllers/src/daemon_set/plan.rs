@@ -13,7 +13,8 @@ use crate::action::{Plan, StatusWrite};
 use crate::children::{self, BURST, int_or_percent};
 use crate::history::{History, LABEL};
 use crate::names;
-use crate::pod_facts::{self, replaceable_in};
+use crate::node_facts::NodeFacts;
+use crate::pod_facts::replaceable_in;
 use crate::resources::{NODES, PODS};
 
 const REQUIRED_AFFINITY: &str = "requiredDuringSchedulingIgnoredDuringExecution";
@@ -132,13 +133,17 @@ pub(super) fn plan(set: &Object, view: &dyn Snapshot, now: Timestamp) -> Result<
 fn by_node(pods: &[Arc<Object>]) -> BTreeMap<String, Vec<&Object>> {
     let mut found: BTreeMap<String, Vec<&Object>> = BTreeMap::new();
     for pod in pods {
-        let value = pod.value();
+        let value = if pod.pod().node.is_empty() {
+            pod.value()
+        } else {
+            Arc::default()
+        };
         let target_node = at(
             &value["spec"]["affinity"]["nodeAffinity"][REQUIRED_AFFINITY],
             "/nodeSelectorTerms/0/matchFields/0/values/0",
         );
         found
-            .entry(or(pod_facts::node(&value), target_node).to_owned())
+            .entry(or(&pod.pod().node, target_node).to_owned())
             .or_default()
             .push(pod);
     }
@@ -151,7 +156,7 @@ fn by_node(pods: &[Arc<Object>]) -> BTreeMap<String, Vec<&Object>> {
 /// Returns whether an existing pod may keep running on the node, and whether a pod should be scheduled there.
 fn node_eligibility(spec: &Value, node: &Object) -> (bool, bool) {
     let tolerates_all = |effect: &str| {
-        items(&node.value()["spec"], "taints").all(|taint| {
+        NodeFacts::of(node).taints.iter().all(|taint| {
             taint["effect"] != effect || items(spec, "tolerations").any(|toleration| tolerates(toleration, taint))
         })
     };

@@ -7,12 +7,13 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use serde_json::json;
 use trierarch_api::departure::{APPLIED, LEFT};
+use trierarch_api::json::{items, str_field};
 use trierarch_api::snapshot::Change;
 use trierarch_api::{Object, ObjectKey, Snapshot, Uid};
 
 use crate::action::{Action, Plan};
 use crate::endpoint_slice::{MANAGED_BY, MANAGER};
-use crate::pod_facts::{self, is_ready};
+use crate::node_facts::NodeFacts;
 use crate::resources::{ENDPOINT_SLICES, LEASES, NODES, PODS};
 use crate::runner::{Context, Controller};
 
@@ -21,9 +22,24 @@ const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// The endpoint draining controller. Its keys are pods.
 #[derive(Default)]
 pub struct Departures {
-    /// The terminating pods that some nodes may still route to, each with its UID and the revision that all nodes must
-    /// apply.
-    draining: Mutex<HashMap<ObjectKey, (Uid, u64)>>,
+    /// The terminating pods that some nodes may still route to.
+    draining: Mutex<HashMap<ObjectKey, Draining>>,
+}
+
+struct Draining {
+    uid: Uid,
+    /// The revision that all nodes must apply.
+    revision: u64,
+    /// One of the nodes that have not applied it. Reports of other nodes cannot end the wait.
+    awaited_node: String,
+}
+
+impl Departures {
+    fn waiting_for(&self, node: &str) -> Vec<ObjectKey> {
+        let draining = self.draining.lock();
+        let waiting = draining.iter().filter(|(_, pod)| pod.awaited_node == node);
+        waiting.map(|(key, _)| key.clone()).collect()
+    }
 }
 
 impl Controller for Departures {
@@ -46,13 +62,20 @@ impl Controller for Departures {
     fn wake(&self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         let (old, new) = (change.old.as_ref(), change.new.as_ref());
         if change.resource == ENDPOINT_SLICES {
-            keys.extend(new.into_iter().flat_map(terminating_pods));
+            let draining = self.draining.lock();
+            keys.extend(
+                new.into_iter()
+                    .flat_map(terminating_pods)
+                    .filter(|pod| !draining.contains_key(pod)),
+            );
         } else if change.resource == LEASES {
             if let Some(lease) = new.filter(|lease| lease.namespace == LEASE_NAMESPACE)
                 && old.is_none_or(|old| applied_revision(old) != applied_revision(lease))
             {
-                keys.extend(self.draining.lock().keys().cloned());
+                keys.extend(self.waiting_for(&lease.name));
             }
+        } else if let Some(node) = crate::keys::changed(change, &NODES) {
+            keys.extend(self.waiting_for(&node.name));
         } else if change.resource == PODS
             && let (Some(pod), None) = (old, new)
         {
@@ -64,36 +87,41 @@ impl Controller for Departures {
         let mut plan = Plan::nothing();
         let mut draining = self.draining.lock();
         let pod = context.view.get(&PODS, &key.namespace, &key.name).filter(|pod| {
-            let value = pod.value();
             pod.deletion_timestamp.is_some()
-                && value["metadata"]["annotations"][LEFT].is_null()
-                && !pod_facts::node(&value).is_empty()
+                && !pod.pod().node.is_empty()
+                && pod.value()["metadata"]["annotations"][LEFT].is_null()
         });
         let Some(pod) = pod else {
             draining.remove(key);
             return plan;
         };
         let Some(terminating_revision) = terminating_since_revision(&pod, context.view) else {
+            draining.remove(key);
             return plan;
         };
         // Keep the first revision, because later changes of the slices do not concern this pod.
-        let entry = draining
-            .entry(key.clone())
-            .or_insert_with(|| (pod.uid.clone(), terminating_revision));
-        if entry.0 != pod.uid {
-            *entry = (pod.uid.clone(), terminating_revision);
-        }
-        let required_revision = entry.1;
-        let nodes = context.view.list(&NODES, None);
-        let mut ready_nodes = nodes.iter().filter(|node| is_ready(&node.value()));
-        let has_applied = |node: &Arc<Object>| {
+        let known = draining.get(key).filter(|known| known.uid == pod.uid);
+        let revision = known.map_or(terminating_revision, |known| known.revision);
+        let lags = |node: &Object| {
             // Do not wait for a node that has never reported an applied revision.
-            let lease = context.view.get(&LEASES, LEASE_NAMESPACE, &node.name);
-            lease
-                .and_then(|lease| applied_revision(&lease))
-                .is_none_or(|applied| applied >= required_revision)
+            let applied = || applied_revision(&*context.view.get(&LEASES, LEASE_NAMESPACE, &node.name)?);
+            NodeFacts::of(node).is_ready && applied().is_some_and(|applied| applied < revision)
         };
-        if ready_nodes.all(has_applied) {
+        // A node that lags for one pod probably lags for this one, which saves listing all nodes.
+        let likely = known
+            .or_else(|| draining.values().next())
+            .and_then(|other| context.view.get(&NODES, "", &other.awaited_node));
+        let search = || context.view.list(&NODES, None).into_iter().find(|node| lags(node));
+        if let Some(node) = likely.filter(|node| lags(node)).or_else(search) {
+            draining.insert(
+                key.clone(),
+                Draining {
+                    uid: pod.uid.clone(),
+                    revision,
+                    awaited_node: node.name.clone(),
+                },
+            );
+        } else {
             draining.remove(key);
             plan.actions.push(Action::merge(
                 &pod,
@@ -105,7 +133,9 @@ impl Controller for Departures {
 }
 
 fn applied_revision(lease: &Object) -> Option<u64> {
-    lease.value()["metadata"]["annotations"][APPLIED].as_str()?.parse().ok()
+    struct Applied(Option<u64>);
+    let read = || lease.value()["metadata"]["annotations"][APPLIED].as_str()?.parse().ok();
+    lease.derived(|| Applied(read())).0
 }
 
 fn is_ours(slice: &Object) -> bool {
@@ -131,6 +161,22 @@ fn terminating_pods(slice: &Arc<Object>) -> Vec<ObjectKey> {
         .collect()
 }
 
+/// Whether a slice marks each of its pods as terminating, by UID.
+struct SlicePods(HashMap<String, bool>);
+
+impl SlicePods {
+    fn of(slice: &Object) -> Arc<Self> {
+        slice.derived(|| {
+            let mut pods = HashMap::new();
+            for endpoint in items(&slice.value_without_caching(), "endpoints") {
+                let uid = str_field(&endpoint["targetRef"], "uid").to_owned();
+                *pods.entry(uid).or_insert(true) &= endpoint["conditions"]["terminating"] == true;
+            }
+            Self(pods)
+        })
+    }
+}
+
 /// Returns the revision from which every slice that contains the pod marks it as terminating. Returns `None` if a slice
 /// does not do so yet, or if no slice contains the pod.
 fn terminating_since_revision(pod: &Object, view: &dyn Snapshot) -> Option<u64> {
@@ -140,18 +186,10 @@ fn terminating_since_revision(pod: &Object, view: &dyn Snapshot) -> Option<u64> 
         .into_iter()
         .filter(|slice| is_ours(slice))
     {
-        let value = slice.value();
-        let mut pod_endpoints = value["endpoints"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter(|endpoint| endpoint["targetRef"]["uid"] == pod.uid.0);
-        let Some(first) = pod_endpoints.next() else { continue };
-        if std::iter::once(first)
-            .chain(pod_endpoints)
-            .any(|endpoint| endpoint["conditions"]["terminating"] != true)
-        {
-            return None;
+        match SlicePods::of(&slice).0.get(&pod.uid.0) {
+            None => continue,
+            Some(false) => return None,
+            Some(true) => {}
         }
         latest = latest.max(Some(slice.resource_version));
     }

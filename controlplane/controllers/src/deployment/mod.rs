@@ -67,17 +67,34 @@ impl Controller for DeploymentController {
     }
 
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
-        let Some(rollout) = snapshot(key, context.view) else {
+        let Some(deployment) = context.view.get(&DEPLOYMENTS, &key.namespace, &key.name) else {
             return Plan::nothing();
         };
+        let sets = crate::index::claimable(context.view, &REPLICA_SETS, &deployment);
+        let mut rollout = snapshot::among(deployment, sets, context.view);
         let is_stopped = rollout.sets.iter().all(|set| set.replicas == 0 && set.actual == 0);
         let (state, delay) = scale_to_zero::next(&rollout.deployment, is_stopped, context.view, context.now).unzip();
         let mut plan = plan::plan_in_state(&rollout, state, context.now, context.failure);
+        if let Some(name) = taken_name(&plan, context.view) {
+            rollout.taken_names.push(name);
+            plan = plan::plan_in_state(&rollout, state, context.now, context.failure);
+        }
         if let Some(delay) = delay.flatten() {
             plan.requeue_in(delay);
         }
         plan
     }
+}
+
+/// Returns the name of the ReplicaSet that a plan creates, if another ReplicaSet already has it.
+fn taken_name(plan: &Plan, view: &dyn Snapshot) -> Option<String> {
+    plan.actions.iter().find_map(|action| {
+        let crate::Action::Create { namespace, object, .. } = action else {
+            return None;
+        };
+        let existing = view.get(&REPLICA_SETS, namespace, object["metadata"]["name"].as_str()?)?;
+        Some(existing.name.clone())
+    })
 }
 
 fn selector(deployment: &trierarch_api::Object) -> LabelSelector {

@@ -50,8 +50,12 @@ pub struct Rollout {
 /// Reads a Deployment and its ReplicaSets. Returns `None` if the Deployment does not exist.
 pub fn snapshot(key: &ObjectKey, view: &dyn Snapshot) -> Option<Rollout> {
     let deployment = view.get(&DEPLOYMENTS, &key.namespace, &key.name)?;
+    Some(among(deployment, view.list(&REPLICA_SETS, Some(&key.namespace)), view))
+}
+
+/// Like [`snapshot`], but as if the namespace had only these ReplicaSets.
+pub(super) fn among(deployment: Arc<Object>, all: Vec<Arc<Object>>, view: &dyn Snapshot) -> Rollout {
     let selector = super::selector(&deployment);
-    let all = view.list(&REPLICA_SETS, Some(&key.namespace));
     let taken_names = all.iter().map(|set| set.name.clone()).collect();
     let mut sets: Vec<Set> = all
         .into_iter()
@@ -74,10 +78,10 @@ pub fn snapshot(key: &ObjectKey, view: &dyn Snapshot) -> Option<Rollout> {
     sets.sort_by(|left, right| {
         (left.object.creation_timestamp, &left.object.name).cmp(&(right.object.creation_timestamp, &right.object.name))
     });
-    Some(Rollout {
+    Rollout {
         deployment,
         selector,
         sets,
         taken_names,
-    })
+    }
 }

@@ -49,11 +49,8 @@ impl Controller for Budgets {
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
         let mut plan = Plan::nothing();
         let Some(budget) = context.get(key) else { return plan };
-        let (value, selector, mut pods) = (
-            budget.value(),
-            selector(&budget),
-            context.view.list(&PODS, Some(&key.namespace)),
-        );
+        let (value, selector) = (budget.value(), selector(&budget));
+        let mut pods = crate::index::pods_matching(context.view, &key.namespace, &selector);
         pods.retain(|pod| selector.matches(&pod.labels));
         let (spec, mut disrupted, mut healthy) = (&value["spec"], BTreeMap::new(), 0_usize);
         for pod in pods.iter().filter(|pod| pod.deletion_timestamp.is_none()) {

@@ -13,6 +13,7 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::{IndexTerm, ObjectKey, Snapshot};
 
 use crate::action::{Action, Plan};
+use crate::index::{self, Tag};
 use crate::resources::{DEPLOYMENTS, ENDPOINT_SLICES, NODES, PODS, SERVICES};
 use crate::runner::{Context, Controller};
 use crate::{scale_to_zero, service_pods};
@@ -25,6 +26,10 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 /// The EndpointSlice controller. Its work queue holds the keys of Services, and it reconciles all slices of a Service
 /// together.
 pub struct EndpointSliceController;
+
+pub(crate) fn has_automatic_hints(service: &trierarch_api::Object) -> bool {
+    hints::is_auto(&service.value())
+}
 
 impl Controller for EndpointSliceController {
     fn name(&self) -> &'static str {
@@ -54,14 +59,18 @@ impl Controller for EndpointSliceController {
             };
             let [before, after] =
                 [&change.old, &change.new].map(|node| node.as_deref().and_then(hints::NodeWeight::of));
-            if zone(&change.old) != zone(&change.new) {
-                keys.extend(self.all(view));
-            } else if before != after {
-                let services = view.list(&SERVICES, None);
+            if zone(&change.old) != zone(&change.new)
+                && let Some(node) = crate::keys::changed(change, &NODES)
+            {
+                let pods = view.by_term(&PODS, None, &IndexTerm::Node(node.name));
+                keys.extend(pods.iter().flat_map(|pod| service_pods::services_of(pod, view)));
+            }
+            if before != after {
+                let services = index::tagged(view, &SERVICES, Tag::DependsOnNodes);
                 keys.extend(
                     services
                         .iter()
-                        .filter(|one| hints::is_auto(&one.value()))
+                        .filter(|one| has_automatic_hints(one))
                         .map(|one| one.key()),
                 );
             }

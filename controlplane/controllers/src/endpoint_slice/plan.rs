@@ -10,8 +10,7 @@ use trierarch_api::scale_to_zero::{AFTER, Mark};
 use super::pack::{Group, Owner, pack};
 use super::{MANAGED_BY, MANAGER, SERVICE_NAME, hints};
 use crate::action::{Action, Plan, Report};
-use crate::pod_facts;
-use crate::service_pods::{self, HEADLESS, hostname, ports, target};
+use crate::service_pods::{self, HEADLESS, PodNetwork, hostname, ports, target};
 
 /// Computes the plan for the slices of a Service with these pods. `zones` maps node names to zones.
 pub fn plan(
@@ -51,15 +50,15 @@ pub(super) fn plan_with_nodes(
     for ipv6 in families(&value) {
         let mut by_ports: BTreeMap<String, Group> = BTreeMap::new();
         for pod in pods {
-            let pod_value = pod.value();
-            let Some(ip) = service_pods::address(&pod_value, ipv6) else {
+            let network = PodNetwork::of(pod);
+            let Some(ip) = network.address(ipv6) else {
                 continue;
             };
-            let ports = ports(&value, &pod_value);
+            let ports = ports(&value, &network);
             let group = by_ports
                 .entry(json!(ports).to_string())
                 .or_insert_with(|| Group::new(ipv6, ports));
-            group.endpoints.push(endpoint(service, pod, &pod_value, ip, zones));
+            group.endpoints.push(endpoint(service, pod, &network, ip, zones));
         }
         let endpoints = by_ports.values_mut().flat_map(|group| &mut group.endpoints);
         if let Err(why) = hints::add(&value, nodes, endpoints.collect()) {
@@ -104,22 +103,22 @@ fn families(service: &Value) -> Vec<bool> {
     }
 }
 
-fn endpoint(service: &Object, pod: &Object, value: &Value, ip: &str, zones: &HashMap<String, String>) -> Value {
-    let serving = pod_facts::is_ready(value);
+fn endpoint(service: &Object, pod: &Object, network: &PodNetwork, ip: &str, zones: &HashMap<String, String>) -> Value {
+    let serving = pod.pod().is_ready;
     let terminating = pod.deletion_timestamp.is_some();
     let ready = service.value()["spec"]["publishNotReadyAddresses"] == true || (serving && !terminating);
     let mut endpoint = json!({
         "addresses": [ip], "targetRef": target(pod),
         "conditions": {"ready": ready, "serving": serving, "terminating": terminating},
     });
-    let node = pod_facts::node(value);
+    let node = &pod.pod().node;
     if !node.is_empty() {
         endpoint["nodeName"] = json!(node);
     }
     if let Some(zone) = zones.get(node) {
         endpoint["zone"] = json!(zone);
     }
-    if let Some(hostname) = hostname(service, value) {
+    if let Some(hostname) = hostname(service, network) {
         endpoint["hostname"] = json!(hostname);
     }
     endpoint

@@ -7,9 +7,8 @@ use serde_json::{Value, json};
 use trierarch_api::Object;
 
 use crate::action::{Action, Plan};
-use crate::pod_facts;
 use crate::resources::ENDPOINTS;
-use crate::service_pods::{self, HEADLESS, hostname, ports, target};
+use crate::service_pods::{self, HEADLESS, PodNetwork, hostname, ports, target};
 
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
 const MANAGER: &str = "endpoint-controller";
@@ -91,11 +90,11 @@ fn subsets(service: &Object, pods: &[Arc<Object>]) -> (Vec<Value>, bool) {
     let ipv6 = value["spec"]["ipFamilies"][0] == "IPv6";
     let mut groups: BTreeMap<String, (Vec<Value>, Addresses)> = BTreeMap::new();
     for pod in pods.iter().take(ADDRESSES_MAX) {
-        let pod_value = pod.value();
-        let Some(ip) = service_pods::address(&pod_value, ipv6) else {
+        let network = PodNetwork::of(pod);
+        let Some(ip) = network.address(ipv6) else {
             continue;
         };
-        let mut ports = ports(&value, &pod_value);
+        let mut ports = ports(&value, &network);
         let wants_ports = value["spec"]["ports"].as_array().is_some_and(|ports| !ports.is_empty());
         if ports.is_empty() && (wants_ports || !service_pods::is_headless(&value)) {
             continue;
@@ -108,16 +107,16 @@ fn subsets(service: &Object, pods: &[Arc<Object>]) -> (Vec<Value>, bool) {
             }
         }
         let mut address = json!({"ip": ip, "targetRef": target(pod)});
-        if !pod_facts::node(&pod_value).is_empty() {
-            address["nodeName"] = json!(pod_facts::node(&pod_value));
+        if !pod.pod().node.is_empty() {
+            address["nodeName"] = json!(pod.pod().node);
         }
-        if let Some(hostname) = hostname(service, &pod_value) {
+        if let Some(hostname) = hostname(service, &network) {
             address["hostname"] = json!(hostname);
         }
         let group = groups
             .entry(json!(ports).to_string())
             .or_insert_with(|| (ports, Addresses::default()));
-        if publish_all || pod_facts::is_ready(&pod_value) {
+        if publish_all || pod.pod().is_ready {
             group.1.ready.push(address);
         } else {
             group.1.not_ready.push(address);

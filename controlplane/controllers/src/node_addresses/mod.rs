@@ -21,6 +21,7 @@ use self::verdicts::{Claimed, Verdicts};
 use crate::action::{Action, Plan, Report};
 use crate::endpoint_slice::SERVICE_NAME;
 use crate::floating_addresses::{ingress_address, ingress_key, range_key};
+use crate::index::{self, Tag};
 use crate::pod_facts::is_ready;
 use crate::resources::{ENDPOINT_SLICES, NAMESPACES, NODES, SERVICES};
 use crate::runner::{Context, Controller};
@@ -88,8 +89,11 @@ fn missing_class(object: &Object, view: &dyn Snapshot) -> Option<Action> {
 }
 
 fn requester_keys(view: &dyn Snapshot) -> Vec<ObjectKey> {
-    let active = requesters(view).into_iter().filter(|(_, request)| request.is_active);
-    active.map(|(object, _)| object.key()).collect()
+    let services = index::tagged(view, &SERVICES, Tag::DependsOnNodes).into_iter();
+    let active = services
+        .chain(view.list(&INGRESSES, None))
+        .filter(|object| PortRequest::of(object).is_active);
+    active.map(|object| object.key()).collect()
 }
 
 /// Returns the objects whose verdicts may depend on these versions of the claims of the object `changed`.

@@ -8,6 +8,7 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::{ObjectKey, Snapshot};
 
 use crate::action::{Action, Plan, Report};
+use crate::node_facts::NodeFacts;
 use crate::resources::NODES;
 use crate::runner::{Context, Controller};
 
@@ -73,7 +74,7 @@ impl Controller for NodeIpam {
                 || change
                     .new
                     .as_ref()
-                    .is_none_or(|node| !node.value()["spec"]["podCIDR"].is_string()))
+                    .is_none_or(|node| NodeFacts::of(node).pod_cidr.is_none()))
         {
             keys.push(ObjectKey::new(NODES, "", KEY));
         }
@@ -87,10 +88,10 @@ impl Controller for NodeIpam {
         let nodes = context.view.list(&NODES, None);
         let taken = nodes
             .iter()
-            .filter_map(|node| node.value()["spec"]["podCIDR"].as_str().and_then(parse))
+            .filter_map(|node| NodeFacts::of(node).pod_cidr.as_deref().and_then(parse))
             .collect();
         let mut free = free_subnets(cluster, self.node_mask, &taken);
-        for node in nodes.iter().filter(|node| !node.value()["spec"]["podCIDR"].is_string()) {
+        for node in nodes.iter().filter(|node| NodeFacts::of(node).pod_cidr.is_none()) {
             match free.next() {
                 // Without a limit, each new node would repeat the warning for all other nodes.
                 None if plan.actions.len() >= WARNINGS_MAX => break,

@@ -23,6 +23,7 @@ use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot};
 use crate::action::Plan;
 use crate::clock::Clock;
 pub use crate::deprecated::node_lifecycle::*;
+use crate::index::{self, Tag};
 use crate::pod_facts::{condition, is_ready};
 use crate::resources::{LEASES, NODES, PODS};
 use crate::runner::{Context, Controller};
@@ -38,8 +39,7 @@ pub struct NodeLifecycle {
     elected_at: Timestamp,
     liveness: NodeLiveness,
     silent_nodes: Mutex<HashMap<String, ()>>,
-    /// The cached result of [`evictions_stop`], and the revision from which it must be recomputed.
-    evictions_stop_cache: Mutex<(bool, u64)>,
+    evictions_stop: EvictionsStop,
     /// When all nodes were last found silent together.
     blackout_at: Mutex<Option<Timestamp>>,
 }
@@ -59,7 +59,7 @@ impl NodeLifecycle {
             elected_at,
             liveness: node_liveness,
             silent_nodes: Mutex::default(),
-            evictions_stop_cache: Mutex::default(),
+            evictions_stop: EvictionsStop::default(),
             blackout_at: Mutex::default(),
         }
     }
@@ -68,7 +68,9 @@ impl NodeLifecycle {
     /// agent does.
     fn grace_of(&self, node: &Object, view: &dyn Snapshot) -> Duration {
         if self.runs_our_agent(node) {
-            return self.grace;
+            // The agents of a large cluster renew less often while they are not pinged.
+            let nodes = index::count(view, &NODES, Tag::Node).unwrap_or(0);
+            return self.grace.max(trierarch_api::ping::fallback_interval(nodes) * 5 / 2);
         }
         let lease = view.get(&LEASES, LEASE_NAMESPACE, &node.name);
         let declared = lease
@@ -104,11 +106,17 @@ impl NodeLifecycle {
         }
         blackout_at.is_some_and(|at| context.now < at + RECONNECT_WITHIN)
     }
+}
 
+/// The result of [`evictions_stop`], and the revision from which it must be recomputed.
+#[derive(Default)]
+pub(crate) struct EvictionsStop(Mutex<(bool, u64)>);
+
+impl EvictionsStop {
     /// Returns the cached result of [`evictions_stop`]. It is reused until 1% of the nodes may have changed, so that an
     /// outage of thousands of nodes does not list all nodes for each of them.
-    fn evictions_stop(&self, view: &dyn Snapshot) -> bool {
-        let mut cache = self.evictions_stop_cache.lock();
+    pub(crate) fn get(&self, view: &dyn Snapshot) -> bool {
+        let mut cache = self.0.lock();
         if view.revision() >= cache.1 {
             let nodes = view.list(&NODES, None);
             *cache = (evictions_stop(&nodes), view.revision() + nodes.len() as u64 / 100);
@@ -139,7 +147,7 @@ impl Controller for NodeLifecycle {
         view.list(&NODES, None).iter().map(|node| node.key()).collect()
     }
 
-    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         let (old, new) = (change.old.as_ref(), change.new.as_ref());
         if change.resource == LEASES {
             if let Some(lease) = new.filter(|lease| lease.namespace == LEASE_NAMESPACE)
@@ -163,7 +171,12 @@ impl Controller for NodeLifecycle {
                     self.liveness.remove(&node.name);
                     self.silent_nodes.lock().remove(&node.name);
                     // With fewer nodes, the fraction of silent ones has changed.
-                    keys.extend(self.all(view));
+                    keys.extend(
+                        self.silent_nodes
+                            .lock()
+                            .keys()
+                            .map(|name| ObjectKey::new(NODES, "", name)),
+                    );
                 }
                 (None, None) => {}
             }
@@ -208,7 +221,7 @@ impl Controller for NodeLifecycle {
         }
         let is_unhealthy = silent || !is_ready(&node.value());
         let evictions_stop =
-            is_unhealthy && ((!silent && is_in_blackout(&node.value())) || self.evictions_stop(context.view));
+            is_unhealthy && ((!silent && is_in_blackout(&node.value())) || self.evictions_stop.get(context.view));
         let pods: Vec<Arc<Object>> = if silent {
             context.view.by_term(&PODS, None, &IndexTerm::Node(key.name.clone()))
         } else {

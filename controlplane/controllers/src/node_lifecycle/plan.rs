@@ -9,6 +9,7 @@ use trierarch_api::{Object, Subresource};
 use crate::action::{Action, Plan, Report};
 use crate::cluster::PatchKind;
 use crate::events::seconds;
+use crate::node_facts::NodeFacts;
 use crate::pod_facts::{condition, is_ready, is_true};
 
 pub(crate) const NOT_READY: &str = "node.kubernetes.io/not-ready";
@@ -42,10 +43,7 @@ pub struct Watched<'a> {
 /// Returns whether evictions should be suspended because too many nodes have the status `Unknown`: all of them, or more
 /// than two that make up at least 55%.
 pub fn evictions_stop(nodes: &[Arc<Object>]) -> bool {
-    let unknown = nodes
-        .iter()
-        .filter(|node| condition(&node.value(), "Ready").is_some_and(|ready| ready["status"] == "Unknown"))
-        .count();
+    let unknown = nodes.iter().filter(|node| NodeFacts::of(node).is_unknown).count();
     unknown > 0
         && (unknown == nodes.len() || (unknown > 2 && unknown * 100 >= nodes.len() * UNHEALTHY_THRESHOLD_PERCENT))
 }

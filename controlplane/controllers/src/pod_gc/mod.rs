@@ -9,6 +9,8 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot};
 
 use crate::action::{Action, Plan};
+use crate::index::{self, Tag};
+use crate::node_facts::NodeFacts;
 use crate::pod_facts;
 use crate::resources::{NODES, PODS};
 use crate::runner::{Context, Controller};
@@ -99,7 +101,7 @@ impl Controller for PodGc {
                 "" => {}
                 node if view
                     .get(&NODES, "", node)
-                    .is_none_or(|node| is_out_of_service(&node.value())) =>
+                    .is_none_or(|node| NodeFacts::of(&node).is_out_of_service) =>
                 {
                     keys.push(node_key(node))
                 }
@@ -114,6 +116,9 @@ impl Controller for PodGc {
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
         let mut plan = Plan::nothing();
         if key.resource == PODS && key.namespace.is_empty() {
+            if index::count(context.view, &PODS, Tag::FinishedPod).is_some_and(|count| count <= self.finished_max) {
+                return plan;
+            }
             let mut finished: Vec<_> = context
                 .view
                 .list(&PODS, None)
@@ -144,7 +149,7 @@ impl PodGc {
         match context.view.get(&NODES, "", &key.name) {
             Some(node) => {
                 missing.remove(&key.name);
-                if is_out_of_service(&node.value()) && !pod_facts::is_true(&node.value(), "Ready") {
+                if NodeFacts::of(&node).is_out_of_service && !pod_facts::is_true(&node.value(), "Ready") {
                     let terminating = pods().into_iter().filter(|pod| pod.deletion_timestamp.is_some());
                     plan.actions = terminating.flat_map(|pod| force_delete(&pod, context.now)).collect();
                 }

@@ -12,8 +12,9 @@ use trierarch_api::volumes::CLAIMS;
 use trierarch_api::{Object, Snapshot, Uid};
 
 use super::snapshot::Replicated;
+use crate::node_facts::NodeFacts;
 use crate::node_lifecycle::UNREACHABLE;
-use crate::pod_facts::{condition, is_active, is_true, ready_since, time};
+use crate::pod_facts::{condition, is_active, is_true, time};
 use crate::resources::{DEPLOYMENTS, NODES};
 
 /// How long a node has the NoExecute taint `unreachable` before its pods get replacements.
@@ -47,9 +48,11 @@ impl SilentNodePods {
 /// Returns when the node got the NoExecute taint `unreachable`. The node does not have that taint while most nodes are
 /// silent.
 pub(super) fn unreachable_since(node: &Object) -> Option<Timestamp> {
-    let value = node.value();
-    let taint =
-        items(&value["spec"], "taints").find(|taint| taint["key"] == UNREACHABLE && taint["effect"] == "NoExecute")?;
+    let facts = NodeFacts::of(node);
+    let taint = facts
+        .taints
+        .iter()
+        .find(|taint| taint["key"] == UNREACHABLE && taint["effect"] == "NoExecute")?;
     time(&taint["timeAdded"])
 }
 
@@ -77,7 +80,7 @@ pub(super) fn classify_unready_pods(replicated: &Replicated, view: &dyn Snapshot
             Some(_) => {}
             None => {
                 // The node's clock wrote this time, and may be ahead of the leader's.
-                let returned_at = ready_since(&node.value()).filter(|at| *at < now + REPORT_WITHIN);
+                let returned_at = NodeFacts::of(&node).ready_since.filter(|at| *at < now + REPORT_WITHIN);
                 if returned_at.is_some_and(|at| now < at + REPORT_WITHIN) && was_marked_unready(&pod.value()) {
                     silent_pods.awaits_status |=
                         returned_at.is_some_and(|at| silent_pods.is_before(at + REPORT_WITHIN, now));

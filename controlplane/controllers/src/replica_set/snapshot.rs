@@ -29,8 +29,7 @@ pub struct Replicated {
 pub fn snapshot(flavour: Flavour, key: &ObjectKey, view: &dyn Snapshot) -> Option<Replicated> {
     let owner = view.get(&flavour.resource(), &key.namespace, &key.name)?;
     let selector = flavour.selector(&owner);
-    let pods: Vec<Arc<Object>> = view
-        .list(&PODS, Some(&key.namespace))
+    let pods: Vec<Arc<Object>> = crate::index::claimable(view, &PODS, &owner)
         .into_iter()
         .filter(|pod| match pod.controller() {
             Some(controller) => controller.uid == owner.uid,

@@ -17,7 +17,9 @@ use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot};
 
 use crate::action::Plan;
 use crate::endpoint_slice::{MANAGED_BY, MANAGER, SERVICE_NAME};
-use crate::pod_facts::{condition, is_ready, time};
+use crate::index::{self, Tag};
+use crate::node_facts::NodeFacts;
+use crate::pod_facts::{condition, time};
 use crate::resources::{DEPLOYMENTS, ENDPOINT_SLICES, LEASES, NODES, SERVICES};
 use crate::{keys, service_pods};
 
@@ -56,6 +58,10 @@ struct Participant {
 
 fn participant(deployment: &Object) -> Arc<Option<Participant>> {
     deployment.derived(|| {
+        // Few Deployments have the annotation, and searching is much faster than parsing.
+        str::from_utf8(deployment.stored().0)
+            .ok()
+            .filter(|json| json.contains(AFTER))?;
         let value = deployment.value();
         let (idle_time, state) = (idle_time(&value)?, marking_state(&value));
         Some(Participant {
@@ -68,6 +74,10 @@ fn participant(deployment: &Object) -> Arc<Option<Participant>> {
     })
 }
 
+pub(crate) fn participates(deployment: &Object) -> bool {
+    participant(deployment).is_some()
+}
+
 /// Returns the stored state, if it is one in which the Services are marked.
 fn marking_state(deployment: &Value) -> Option<State> {
     let reason = str_field(condition(deployment, CONDITION)?, "reason");
@@ -78,7 +88,7 @@ fn marking_state(deployment: &Value) -> Option<State> {
 
 /// Returns the mark for the slices of a Service with this selector.
 pub(crate) fn mark(namespace: &str, selector: &LabelSelector, view: &dyn Snapshot) -> Option<Mark> {
-    let deployments = view.list(&DEPLOYMENTS, Some(namespace));
+    let deployments = index::tagged(view, &DEPLOYMENTS, Tag::ScalesToZero(Some(namespace)));
     let marks = deployments.iter().filter_map(|deployment| {
         Option::as_ref(&participant(deployment))
             .filter(|one| selector.matches_json(&one.pod_labels))?
@@ -88,8 +98,7 @@ pub(crate) fn mark(namespace: &str, selector: &LabelSelector, view: &dyn Snapsho
 }
 
 fn selects(service: &Object, pod_labels: &Value) -> bool {
-    struct Selector(Option<LabelSelector>);
-    let cached = service.derived(|| Selector(service_pods::selector(&service.value())));
+    let cached = service_pods::cached_selector(service);
     cached.0.iter().any(|selector| selector.matches_json(pod_labels))
 }
 
@@ -131,7 +140,8 @@ pub(crate) fn wake_deployments(change: &Change, view: &dyn Snapshot, keys: &mut 
     // Wakes those that a Service selects, or all.
     let mut wake = |service: Option<&Object>| {
         let is_affected = |one: &Participant| service.is_none_or(|service| selects(service, &one.pod_labels));
-        let mut all = view.list(&DEPLOYMENTS, service.map(|service| service.namespace.as_str()));
+        let namespace = service.map(|service| service.namespace.as_str());
+        let mut all = index::tagged(view, &DEPLOYMENTS, Tag::ScalesToZero(namespace));
         all.retain(|one| participant(one).iter().any(is_affected));
         keys.extend(all.iter().map(|one| one.key()));
     };
@@ -143,7 +153,7 @@ pub(crate) fn wake_deployments(change: &Change, view: &dyn Snapshot, keys: &mut 
     {
         wake(Some(&service));
     } else if change.resource == NODES {
-        let [before, after] = versions.map(|node| node.map(|node| is_ready(&node.value())));
+        let [before, after] = versions.map(|node| node.map(|node| NodeFacts::of(node).is_ready));
         if before != after {
             wake(None);
         }
@@ -265,7 +275,7 @@ impl Nodes {
             want: false,
         };
         for node in all {
-            let is_ready = is_ready(&node.value());
+            let is_ready = NodeFacts::of(&node).is_ready;
             let lease = view.get(&LEASES, LEASE_NAMESPACE, &node.name);
             if let Some(Some(report)) = lease.as_deref().map(report).as_deref() {
                 nodes.are_reporting &= is_ready;

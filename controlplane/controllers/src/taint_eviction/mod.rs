@@ -13,7 +13,8 @@ use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot, Subresource};
 use crate::action::{Action, Plan, Report, Reports};
 use crate::cluster::{DeleteOptions, PatchKind};
 use crate::events::seconds;
-use crate::node_lifecycle::{NOT_READY, NodeLiveness, RECONNECT_WITHIN, UNREACHABLE, evictions_stop};
+use crate::node_facts::NodeFacts;
+use crate::node_lifecycle::{EvictionsStop, NOT_READY, NodeLiveness, RECONNECT_WITHIN, UNREACHABLE};
 use crate::pod_facts::{is_ready, time};
 use crate::resources::{NODES, PODS};
 use crate::runner::{Context, Controller};
@@ -70,7 +71,7 @@ impl Controller for TaintEviction {
     }
 
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
-        plan(key, context, false)
+        plan(key, context, &EvictionsStop::default(), false)
     }
 }
 
@@ -79,6 +80,7 @@ impl Controller for TaintEviction {
 pub(crate) struct AfterReconnect {
     pub(crate) liveness: NodeLiveness,
     pub(crate) elected_at: Timestamp,
+    pub(crate) evictions_stop: EvictionsStop,
 }
 
 impl Controller for AfterReconnect {
@@ -98,12 +100,13 @@ impl Controller for AfterReconnect {
         plan(
             key,
             context,
+            &self.evictions_stop,
             context.now < self.elected_at + RECONNECT_WITHIN || self.liveness.was_leader_stalled(context.now),
         )
     }
 }
 
-fn plan(key: &ObjectKey, context: &Context<'_>, are_nodes_reconnecting: bool) -> Plan {
+fn plan(key: &ObjectKey, context: &Context<'_>, evictions_stop: &EvictionsStop, are_nodes_reconnecting: bool) -> Plan {
     let mut plan = Plan::nothing();
     let Some(pod) = context
         .view
@@ -124,7 +127,7 @@ fn plan(key: &ObjectKey, context: &Context<'_>, are_nodes_reconnecting: bool) ->
             // The node controller is about to remove such a taint, or would if it could write.
             let is_outdated = are_nodes_reconnecting || is_ready(&node.value());
             taints.retain(|taint| match taint["key"].as_str() {
-                Some(UNREACHABLE) => !is_outdated && !evictions_stop(&context.view.list(&NODES, None)),
+                Some(UNREACHABLE) => !is_outdated && !evictions_stop.get(context.view),
                 Some(NOT_READY) => !is_outdated,
                 _ => true,
             });
@@ -139,11 +142,9 @@ fn plan(key: &ObjectKey, context: &Context<'_>, are_nodes_reconnecting: bool) ->
 
 /// Returns the node's NoExecute taints.
 fn taints(node: &Arc<Object>) -> Vec<Value> {
-    let value = node.value();
-    value["spec"]["taints"]
-        .as_array()
-        .into_iter()
-        .flatten()
+    NodeFacts::of(node)
+        .taints
+        .iter()
         .filter(|taint| taint["effect"] == "NoExecute")
         .cloned()
         .collect()
@@ -263,6 +264,7 @@ mod tests {
         for (ready, is_evicted) in [("True", false), ("Unknown", true)] {
             let elected_at = crate::fake::FakeCluster::new().now();
             let world = World::new(AfterReconnect {
+                evictions_stop: Default::default(),
                 liveness: NodeLiveness::new(Arc::new(move || elected_at)),
                 elected_at,
             });
