@@ -6,6 +6,7 @@ use futures::future::OptionFuture;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 use trierarch_api::{Reason, departure, failover, ping, scale_to_zero};
 use trierarch_client::{Client, Error};
 
@@ -16,6 +17,15 @@ use crate::node::pings::Pings;
 
 /// The timeout of one renewal. After this time a new attempt is better than waiting.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Returns the minimum time from a renewal to a report of the applied revision. Every node reports every change, so
+/// without a limit the writes would grow with the square of the cluster. Returns `None` if the reports would come too
+/// late to shorten any pod's wait.
+fn report_interval(nodes: usize) -> Option<Duration> {
+    const UNLIMITED_NODES: usize = 10;
+    let interval = Duration::from_millis(5 * nodes.saturating_sub(UNLIMITED_NODES) as u64);
+    (interval < departure::HOLD_MAX / 2).then_some(interval)
+}
 
 /// A thread that renews the Lease. Dropping this handle stops the thread.
 pub struct LeaseThread {
@@ -79,34 +89,47 @@ impl Lease {
     /// Renews the Lease in an endless loop.
     async fn renew_forever(&self, mut applied: watch::Receiver<Option<u64>>) {
         let mut cached_lease: Option<Value> = None;
-        let mut ticks = tokio::time::interval(self.heartbeat);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let (mut next_tick, mut attempted_at, mut report_due) = (Instant::now(), Instant::now(), None);
+        let nodes = || self.pings.cluster_size.load(std::sync::atomic::Ordering::Relaxed);
+        let heartbeat = || self.heartbeat.max(ping::fallback_interval(nodes()));
         let (mut leaders, mut pinging_leaders, mut failed, mut last_renewal) =
             (self.pings.leaders.subscribe(), 0, false, clock::now());
         let mut guarded_due = None;
         loop {
             tokio::select! {
-                _ = ticks.tick(), if pinging_leaders == 0 || failed => {}
+                Some(()) = OptionFuture::from(report_due.map(tokio::time::sleep_until)) => {}
+                () = tokio::time::sleep_until(next_tick), if pinging_leaders == 0 || failed => {}
                 Some(()) = OptionFuture::from(guarded_due.map(tokio::time::sleep_until)) => {}
                 _ = leaders.changed() => {
-                    ticks.reset();
                     let is_renew_request = pinging_leaders > 0 && *leaders.borrow() == pinging_leaders;
                     if is_renew_request && !failed && !is_due(last_renewal, clock::now()) {
+                        continue;
+                    }
+                    if !is_renew_request && heartbeat() > self.heartbeat {
+                        // All nodes lose and regain their pings together. In a large cluster they take turns.
+                        pinging_leaders = *leaders.borrow();
+                        next_tick = Instant::now() + heartbeat().mul_f64(rand::random());
                         continue;
                     }
                 }
                 () = self.pings.renewal_requested.notified() => {}
                 // A terminating pod waits for this update. Once the sender is dropped, there is nothing more to report.
-                Ok(()) = applied.changed() => {}
+                Ok(()) = applied.changed() => {
+                    report_due = report_interval(nodes()).map(|interval| attempted_at + interval);
+                    if report_due.is_none_or(|due| due > Instant::now()) {
+                        continue;
+                    }
+                }
             }
+            (attempted_at, next_tick, report_due) = (Instant::now(), Instant::now() + heartbeat(), None);
             let applied_revision = *applied.borrow_and_update();
             (pinging_leaders, last_renewal) = (*leaders.borrow_and_update(), clock::now());
             let began = fence::uptime();
             let peers = self.pings.permit.begin_renewal(&self.fence);
             let is_guarded = !matches!(peers, Ok(None));
-            guarded_due = is_guarded.then(|| tokio::time::Instant::now() + failover::RENEW_EVERY);
+            guarded_due = is_guarded.then(|| Instant::now() + failover::RENEW_EVERY);
             let interval = match pinging_leaders {
-                0 => self.heartbeat,
+                0 => heartbeat(),
                 _ if is_guarded => failover::RENEW_EVERY,
                 _ => ping::QUIET_RENEWAL,
             };
@@ -307,6 +330,14 @@ mod tests {
             .take_while(|_| renewals.recv_timeout(Duration::from_millis(500)).is_ok())
             .count();
         assert!(after < 100, "the Lease is still renewed after the handle was dropped");
+    }
+
+    #[test]
+    fn reports_of_all_nodes_together_are_limited() {
+        assert_eq!(
+            [3, 210, 1000].map(report_interval),
+            [Some(Duration::ZERO), Some(Duration::from_secs(1)), None]
+        );
     }
 
     #[test]

@@ -28,6 +28,8 @@ pub(crate) struct Pings {
     pub(crate) leaders: watch::Sender<usize>,
     /// The last two renewals have failed. The agent then responds with [`ping::CANNOT_RENEW`].
     pub(crate) is_cut_off: Arc<std::sync::atomic::AtomicBool>,
+    /// The number of nodes in the cluster, which limits how often each of them may renew its Lease.
+    pub(crate) cluster_size: Arc<std::sync::atomic::AtomicUsize>,
     /// What the next renewal reports about the Services that scale to zero.
     pub(crate) service_use: watch::Sender<trierarch_api::scale_to_zero::Report>,
     /// Requests an immediate renewal.
@@ -51,6 +53,10 @@ impl Default for LastPing {
 }
 
 impl Pings {
+    pub(crate) fn set_cluster_size(&self, nodes: usize) {
+        self.cluster_size.store(nodes, std::sync::atomic::Ordering::Relaxed);
+    }
+
     /// Requests a renewal of the Lease, and returns whether one that began after this call succeeded in time.
     pub(crate) async fn renew(&self) -> bool {
         let (requested_at, mut renewed) = (uptime(), self.renewed.subscribe());
