@@ -29,7 +29,7 @@ pub struct NodeContext {
     pub network: watch::Receiver<Option<Arc<PodNetwork>>>,
     /// All Services, for service links.
     pub services: Reflector<Service>,
-    /// All EndpointSlices, used to check whether a pod receives traffic.
+    /// All EndpointSlices, in which only the endpoints of this node name their pods.
     pub slices: Reflector<EndpointSlice>,
     /// This agent's complete Node. For other nodes, only the name, the internal address and the pod CIDR.
     pub nodes: Reflector<Node>,
@@ -41,6 +41,7 @@ pub struct NodeContext {
     pub watched: Watched,
     /// The node's `resolv.conf`.
     pub node_resolver: Arc<trierarch_network::resolv::ResolvFile>,
+    pub(crate) devices: Arc<crate::devices::Devices>,
     pub(crate) pings: crate::node::pings::Pings,
     pub(crate) floating: watch::Sender<crate::network::floating::Rules>,
 }
@@ -88,8 +89,15 @@ impl NodeContext {
         vec![self.config.node_ip.to_string()]
     }
 
-    /// Returns the node's allocatable memory.
+    /// Returns the node's memory, including what is reserved.
     pub fn memory_bytes(&self) -> i64 {
-        get_units(Some(&self.allocatable), "memory").unwrap_or(1 << 30)
+        let allocatable = get_units(Some(&self.allocatable), "memory").unwrap_or(1 << 30);
+        if self.config.reserves.withheld("memory", allocatable) == 0 {
+            return allocatable;
+        }
+        crate::node::host::ordinary_memory_bytes(
+            self.config.memory_bytes,
+            &crate::node::host::read_memory_and_disk(&self.config.data_dir),
+        )
     }
 }

@@ -3,7 +3,7 @@
 //! It reaches masters only through the Kubernetes API ([`trierarch_client`]), containers only through
 //! [`trierarch_runtime`], images only through [`trierarch_images`], and network links, Service rules and DNS only
 //! through [`trierarch_network`]. It makes no scheduling decisions. All its state can be rebuilt, except one small
-//! record per pod that is stored next to the pod's volumes.
+//! record per pod that is stored next to the pod's volumes, and the record of which pod holds which device.
 //!
 //! Start reading at [`kubelet::decide::pod_actions`] (decides the next step for a pod), then
 //! [`kubelet::decide::pod_status`] (computes the status), then [`kubelet::worker`] (executes the steps), then
@@ -15,9 +15,11 @@ pub mod config;
 pub mod context;
 mod data_dir;
 mod deprecated;
+mod devices;
 mod error;
 pub mod events;
 pub mod fence;
+mod grpc;
 mod helper_process;
 pub mod images;
 pub mod kubelet;

@@ -27,7 +27,7 @@ use crate::kubelet::effects::{resource_watch, sweep};
 use crate::kubelet::messages::SandboxChanged;
 use crate::kubelet::{static_pods, volumes};
 use crate::network::service_rules::sync_service_rules;
-use crate::network::{policy, services};
+use crate::network::{policy, services, trim};
 use crate::node::lease::LeaseThread;
 use crate::node::pings::Pings;
 use crate::node::{masters, name, status};
@@ -118,8 +118,13 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
         })?;
         let machine = status::read_machine(&config.data_dir);
         let (network_up, network) = watch::channel(None);
-        let services = Reflector::start(config.client.clone(), "/api/v1/services");
-        let slices = Reflector::start(config.client.clone(), "/apis/discovery.k8s.io/v1/endpointslices");
+        let services = Reflector::start_trimmed(config.client.clone(), "/api/v1/services", Box::new(trim::service));
+        let node_name = config.node_name.clone();
+        let slices = Reflector::start_trimmed(
+            config.client.clone(),
+            "/apis/discovery.k8s.io/v1/endpointslices",
+            Box::new(move |slice| trim::slice(slice, &node_name)),
+        );
         // For other nodes, the masters return only what is needed to route to their pods.
         let nodes: Reflector<Node> = Reflector::start(config.client.clone(), "/api/v1/nodes");
         let pull_token = PullToken::new(config.client.clone(), config.node_name.clone(), nodes.clone())
@@ -130,7 +135,8 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
         );
         let context = Arc::new(Context::new(
             NodeContext {
-                images: ImageManager::new(store, config.registries.clone(), pull_token, events.clone()),
+                images: ImageManager::new(store, config.registries.clone(), pull_token, events.clone())
+                    .with_sources(&config),
                 allocatable: status::allocatable(&config, &machine),
                 config: config.clone(),
                 runtime,
@@ -142,6 +148,7 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
                 http,
                 watched: Watched::default(),
                 node_resolver: Arc::new(ResolvFile::new(&config.resolv_conf)),
+                devices: crate::devices::Devices::open(&config.data_dir, &machine.boot_id),
                 pings: Pings::default(),
                 floating: watch::Sender::default(),
             },
@@ -151,6 +158,7 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
         let pods = static_pods::start(Arc::clone(&context), pods).await;
         let listener = crate::streaming::server::bind(&config).await?;
         let tasks = vec![
+            Task::spawn(crate::node::pods_cgroup::enforce(Arc::clone(&context.node), machine)),
             Task::spawn(run_node(Arc::clone(&context), network_up)),
             Task::spawn(crate::streaming::server::serve(
                 Arc::clone(&context.storage),
@@ -168,8 +176,10 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
                 pods.clone(),
             )),
             Task::spawn(announce_addresses(Arc::clone(&context), announcer)),
+            Task::spawn(crate::network::firewall::follow(Arc::clone(&context.node))),
             Task::spawn(failover(Arc::clone(&context), pods.clone())),
             Task::spawn(storage::built_in::reconcile(Arc::clone(&context.storage))),
+            Task::spawn(crate::devices::run(Arc::clone(&context.node), pods.clone())),
             Task::spawn(storage::csi::run(Arc::clone(&context.storage))),
             Task::spawn(storage::expand::run(Arc::clone(&context.storage))),
             Task::spawn(crate::kubelet::effects::republish::run(
@@ -288,6 +298,7 @@ async fn run_node(context: Arc<Context>, network_up: watch::Sender<Option<Arc<Po
     let mut retry = tokio::time::interval(std::time::Duration::from_secs(2));
     retry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
+        context.pings.set_cluster_size(nodes.objects().len());
         if network.is_none()
             && let Some(own_node) = nodes.get("", &config.node_name)
             && let Some(pod_cidr) = own_node

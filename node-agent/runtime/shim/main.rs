@@ -5,6 +5,7 @@
 //! agent starts it with the listening socket as standard input. When started as `/pause`, it only reaps children.
 
 mod container;
+mod hook;
 mod init;
 mod log;
 mod process;

@@ -277,6 +277,16 @@ wire_structs! {
         overlay_sources: Added<Vec<(PathBuf, Vec<PathBuf>)>>,
     }
 
+    /// A program of the host that runs before the container enters its root.
+    struct HookPlan {
+        path: PathBuf,
+        args: Vec<String>,
+        env: Vec<String>,
+        timeout_seconds: u32,
+        /// The container's OCI state as a JSON object, without `pid`.
+        state: String,
+    }
+
     /// An additional process in a running container.
     struct ExecPlan {
         container_id: String,
@@ -357,6 +367,8 @@ wire_enums! {
         /// Makes a file or directory read-only, if it exists.
         6 ReadOnly { path: PathBuf },
         7 Directory { path: PathBuf, mode: u32 },
+        /// Runs a hook. An older shim cannot decode this step, so it never starts a container without its hooks.
+        8 Hook { plan: HookPlan },
     }
 
     /// A request from the agent.

@@ -25,6 +25,7 @@ mod cgroup;
 mod deprecated;
 pub mod error;
 pub mod handle;
+mod hooks;
 pub mod lifecycle;
 mod plan;
 pub mod private;

@@ -88,6 +88,8 @@ pub(crate) fn container(
         },
     };
     let sandbox = context.sandbox;
+    let mut steps = steps(spec, context)?;
+    steps.extend(crate::hooks::steps(spec, sandbox, &paths.dir)?);
     Ok(ContainerPlan {
         id: spec.id.clone(),
         root_mountpoint: paths.dir.join("rootfs"),
@@ -100,7 +102,7 @@ pub(crate) fn container(
             && !(spec.privileged && context.cgroup_mode == CgroupMode::V1),
         root,
         root_read_only: spec.rootfs.read_only,
-        steps: steps(spec, context)?,
+        steps,
         process: process(spec, context)?,
         stdin: spec.stdin,
         stdin_once: spec.stdin_once,
@@ -259,6 +261,7 @@ fn steps(spec: &ContainerSpec, context: &PlanContext<'_>) -> Result<Vec<Step>> {
         .filter_map(|device| HostDevice::find(&device.host_path, &device.container_path));
     let is_replaced = |found: &HostDevice| {
         spec.devices.iter().any(|device| device.container_path == found.path)
+            || spec.device_nodes.iter().any(|node| node.path == found.path)
             || spec.mounts.iter().any(|mount| mount.destination == found.path)
     };
     let privileged_devices = context
@@ -269,6 +272,16 @@ fn steps(spec: &ContainerSpec, context: &PlanContext<'_>) -> Result<Vec<Step>> {
     for found in privileged_devices.chain(devices) {
         out.push(found.step());
     }
+    out.extend(spec.device_nodes.iter().map(|node| Step::Device {
+        path: node.path.clone(),
+        kind: u8::try_from(node.kind).unwrap_or(b'c'),
+        major: node.major,
+        minor: node.minor,
+        mode: node.mode,
+        uid: node.uid,
+        gid: node.gid,
+        host: node.host_path.clone(),
+    }));
     let defaults = |paths: &[&str]| {
         if spec.privileged {
             Vec::new()

@@ -113,6 +113,12 @@ pub struct ContainerSpec {
     pub privileged: bool,
     /// Host devices to make available.
     pub devices: Vec<Device>,
+    /// Device nodes that are given by their numbers, and need not exist on the host.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub device_nodes: Vec<DeviceNode>,
+    /// Programs that run in order after the mounts are in place.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub hooks: Vec<Hook>,
     /// Resource limits of the process (`setrlimit`).
     pub rlimits: Vec<Rlimit>,
     /// The `oom_score_adj` of the process. Defaults to the agent's.
@@ -398,6 +404,36 @@ pub struct Device {
     pub container_path: PathBuf,
     /// A subset of `rwm`.
     pub permissions: String,
+}
+
+/// A device node to create in the container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeviceNode {
+    /// Path in the container.
+    pub path: PathBuf,
+    /// The node that is mounted instead if `mknod` is not permitted.
+    pub host_path: PathBuf,
+    /// `c`, `b` or `p`.
+    pub kind: char,
+    pub major: u32,
+    pub minor: u32,
+    pub mode: u32,
+    pub uid: u32,
+    pub gid: u32,
+    /// The subset of `rwm` that the cgroup allows. Empty allows nothing.
+    pub access: String,
+}
+
+/// An OCI `createContainer` hook. It runs as root in the container's namespaces, but with the host's root directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Hook {
+    /// Absolute path on the host.
+    pub path: PathBuf,
+    /// The arguments, starting with the program's name.
+    pub args: Vec<String>,
+    /// The whole environment, as `KEY=value`.
+    pub env: Vec<String>,
+    pub timeout_seconds: u32,
 }
 
 /// One `setrlimit`.

@@ -123,6 +123,7 @@ pub(crate) fn context(config: AgentConfig) -> Arc<Context> {
             allocatable: Default::default(),
             watched: Default::default(),
             node_resolver: Arc::new(trierarch_network::resolv::ResolvFile::new(dir.join("resolv.conf"))),
+            devices: Default::default(),
             floating: Default::default(),
             pings: Default::default(),
             config,

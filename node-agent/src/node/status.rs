@@ -8,9 +8,11 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::{Value, json};
 use trierarch_client::{Error, PatchKind};
-use trierarch_images::to_remove::DiskUse;
 
+pub(crate) use super::host::read_memory_and_disk;
+pub use super::host::{Machine, ordinary_memory_bytes, pids_max, read_machine};
 use super::huge_pages;
+use super::reserves::Reserves;
 use super::runtime_handlers::runtime_handlers;
 use crate::clock;
 use crate::config::AgentConfig;
@@ -19,96 +21,28 @@ pub use crate::deprecated::node_status::*;
 use crate::pod::quantity::ResourceList;
 use crate::task;
 
-/// The node is under memory pressure when less than this much memory is available.
-const MEMORY_PRESSURE_BYTES: i64 = 100 << 20;
-/// The node is under disk pressure when less than this percentage of the disk is free.
-pub(crate) const DISK_PRESSURE_PERCENT: u64 = 10;
 /// The maximum number of images in a Node's status.
 const IMAGES_MAX: usize = 50;
 
-/// The resources and identity of the host.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Machine {
-    /// The CPU capacity in millicores.
-    pub cpu_millis: i64,
-    pub memory_bytes: i64,
-    /// The size of the file system that holds the agent's data directory.
-    pub disk_bytes: i64,
-    /// The free space on the file system that holds the agent's data directory.
-    pub disk_free_bytes: i64,
-    /// `MemAvailable`.
-    pub memory_available_bytes: i64,
-    /// `/etc/machine-id`.
-    pub machine_id: String,
-    /// `/sys/class/dmi/id/product_uuid`.
-    pub system_uuid: String,
-    /// `/proc/sys/kernel/random/boot_id`.
-    pub boot_id: String,
-    /// `uname -r`.
-    pub kernel: String,
-    /// `PRETTY_NAME`.
-    pub os_image: String,
-}
-
-pub fn read_machine(data_dir: &std::path::Path) -> Machine {
-    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let os = read_trimmed("/etc/os-release");
-    let os_image = os
-        .lines()
-        .find_map(|l| l.strip_prefix("PRETTY_NAME="))
-        .unwrap_or("Linux")
-        .trim_matches('"')
-        .to_owned();
-    Machine {
-        cpu_millis: i64::try_from(cpus).unwrap_or(1) * 1000,
-        machine_id: read_trimmed("/etc/machine-id"),
-        system_uuid: read_trimmed("/sys/class/dmi/id/product_uuid"),
-        boot_id: read_trimmed("/proc/sys/kernel/random/boot_id"),
-        kernel: read_trimmed("/proc/sys/kernel/osrelease"),
-        os_image,
-        ..read_memory_and_disk(data_dir)
-    }
-}
-
-/// Reads only the memory and disk values, which is all that [`health`] needs. The other fields require reading twenty
-/// files and rarely change.
-pub(crate) fn read_memory_and_disk(data_dir: &std::path::Path) -> Machine {
-    let meminfo = read_trimmed("/proc/meminfo");
-    let kib = |name: &str| -> i64 {
-        meminfo
-            .lines()
-            .find_map(|l| l.strip_prefix(name))
-            .and_then(|l| l.trim().trim_end_matches("kB").trim().parse::<i64>().ok())
-            .unwrap_or(0)
-            * 1024
-    };
-    let disk = nix::sys::statvfs::statvfs(data_dir).ok();
-    let bytes = |blocks: u64, size: u64| i64::try_from(blocks.saturating_mul(size)).unwrap_or(i64::MAX);
-    Machine {
-        memory_bytes: kib("MemTotal:"),
-        memory_available_bytes: kib("MemAvailable:"),
-        disk_bytes: disk.as_ref().map_or(0, |d| bytes(d.blocks(), d.fragment_size())),
-        disk_free_bytes: disk
-            .as_ref()
-            .map_or(0, |d| bytes(d.blocks_available(), d.fragment_size())),
-        ..Machine::default()
-    }
-}
-
-fn read_trimmed(path: &str) -> String {
-    std::fs::read_to_string(path).unwrap_or_default().trim().to_owned()
-}
-
 /// Returns the node's capacity: its configured share of the host's resources.
 pub fn capacity(config: &AgentConfig, machine: &Machine) -> ResourceList {
-    let cpu = config.cpu_millis.unwrap_or(machine.cpu_millis);
+    let memory = config.memory_bytes.unwrap_or(machine.memory_bytes);
+    resources(config, machine, memory, &Reserves::default())
+}
+
+fn resources(config: &AgentConfig, machine: &Machine, memory_bytes: i64, reserves: &Reserves) -> ResourceList {
+    let remainder = |name, capacity: i64| capacity.saturating_sub(reserves.withheld(name, capacity)).max(0);
+    let cpu = remainder("cpu", config.cpu_millis.unwrap_or(machine.cpu_millis));
     let cpu = if cpu % 1000 == 0 {
         (cpu / 1000).to_string()
     } else {
         format!("{cpu}m")
     };
-    let memory = config.memory_bytes.unwrap_or(machine.memory_bytes);
-    let disk = config.ephemeral_storage_bytes.unwrap_or(machine.disk_bytes);
+    let memory = remainder("memory", memory_bytes);
+    let disk = remainder(
+        "ephemeral-storage",
+        config.ephemeral_storage_bytes.unwrap_or(machine.disk_bytes),
+    );
     let mut capacity = BTreeMap::from([
         ("cpu".to_owned(), Quantity(cpu)),
         ("memory".to_owned(), Quantity(format!("{}Ki", memory / 1024))),
@@ -121,17 +55,10 @@ pub fn capacity(config: &AgentConfig, machine: &Machine) -> ResourceList {
     capacity
 }
 
-/// Returns what pods can request. Memory that is reserved for huge pages is not available as ordinary memory.
+/// Returns what pods can request.
 pub(crate) fn allocatable(config: &AgentConfig, machine: &Machine) -> ResourceList {
-    let reserved: i64 = huge_pages::CAPACITY.values().map(crate::pod::quantity::units).sum();
-    let memory_bytes = (machine.memory_bytes - reserved).max(0);
-    capacity(
-        config,
-        &Machine {
-            memory_bytes,
-            ..machine.clone()
-        },
-    )
+    let memory = ordinary_memory_bytes(config.memory_bytes, machine);
+    resources(config, machine, memory, &config.reserves)
 }
 
 /// The inputs to the Node's conditions.
@@ -145,18 +72,38 @@ pub struct Health {
     pub disk_pressure: bool,
 }
 
-/// Determines whether the host is under memory or disk pressure.
+/// Determines whether the host is under memory or disk pressure, by the default thresholds.
 pub fn health(machine: &Machine, network_ready: bool) -> Health {
-    let bytes = |bytes| u64::try_from(bytes).unwrap_or(0);
-    let disk = DiskUse {
-        capacity_bytes: bytes(machine.disk_bytes),
-        available_bytes: bytes(machine.disk_free_bytes),
-    };
+    let reserves = Reserves::default();
     Health {
         network_ready,
-        memory_pressure: machine.memory_available_bytes < MEMORY_PRESSURE_BYTES,
-        disk_pressure: disk.with_capped_capacity().used_percent() > 100 - DISK_PRESSURE_PERCENT,
+        memory_pressure: is_low_on_memory(&reserves, machine, machine.memory_bytes, || 0),
+        disk_pressure: is_low_on_disk(&reserves, machine),
     }
+}
+
+/// Like [`health`], by the node's own thresholds. May read the pods' cgroup.
+pub(crate) fn node_health(context: &NodeContext, machine: &Machine, network_ready: bool) -> Health {
+    let reserves = &context.config.reserves;
+    let capacity = ordinary_memory_bytes(context.config.memory_bytes, machine);
+    let pods_bytes = || i64::try_from(context.runtime.stats().memory_working_set_bytes).unwrap_or(0);
+    Health {
+        network_ready,
+        memory_pressure: is_low_on_memory(reserves, machine, capacity, pods_bytes),
+        disk_pressure: is_low_on_disk(reserves, machine),
+    }
+}
+
+/// Returns whether the host is below the threshold, or the pods use more than what the options leave allocatable.
+fn is_low_on_memory(reserves: &Reserves, machine: &Machine, capacity: i64, pods_bytes: impl Fn() -> i64) -> bool {
+    let withheld = reserves.withheld("memory", capacity);
+    machine.memory_available_bytes < reserves.memory_threshold(capacity)
+        || (withheld > 0 && pods_bytes() > capacity - withheld)
+}
+
+pub(crate) fn is_low_on_disk(reserves: &Reserves, machine: &Machine) -> bool {
+    // A size of zero means that the disk could not be read.
+    machine.disk_bytes > 0 && machine.disk_free_bytes < reserves.disk_threshold(machine.disk_bytes)
 }
 
 /// Returns the Node's conditions. Unchanged conditions keep their transition times from `old`.
@@ -272,13 +219,38 @@ pub async fn register(config: &AgentConfig) -> Value {
                 other => other,
             };
         match created {
-            Ok(node) => return node,
+            Ok(node) => {
+                let keys = unapplied_keys(config, &node).join(",");
+                if !keys.is_empty() {
+                    tracing::warn!(
+                        keys,
+                        "Ignored labels or taints because the Node exists; set them with kubectl"
+                    );
+                }
+                return node;
+            }
             Err(error) => tracing::warn!(node = config.node_name, %error, "Could not register the node yet"),
         }
         // Nothing signals that a master is reachable again, so this has to poll.
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(std::time::Duration::from_secs(2));
     }
+}
+
+/// Returns the keys of the configured labels and taints that the stored Node lacks.
+fn unapplied_keys<'a>(config: &'a AgentConfig, node: &Value) -> Vec<&'a str> {
+    let (labels, taints) = (&node["metadata"]["labels"], node["spec"]["taints"].as_array());
+    let labels = config.labels.iter().filter(|(key, value)| labels[*key] != **value);
+    let taints = config.taints.iter().filter(|taint| {
+        !taints
+            .into_iter()
+            .flatten()
+            .any(|stored| stored["key"] == taint.key && stored["effect"] == taint.effect)
+    });
+    labels
+        .map(|(key, _)| key.as_str())
+        .chain(taints.map(|taint| taint.key.as_str()))
+        .collect()
 }
 
 /// Returns the value of the stored Node's `Ready` condition. Returns `None` if it is missing or `Unknown`, which a
@@ -302,6 +274,7 @@ pub(crate) fn ready_condition(node: &Node) -> Option<bool> {
 pub async fn sync_status(context: Arc<NodeContext>) {
     let mut node_changes = context.nodes.changes();
     let mut network = context.network.clone();
+    let mut device_changes = context.devices.changed.subscribe();
     let mut ticks = tokio::time::interval(std::time::Duration::from_secs(10));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut written: Option<(Value, Timestamp)> = None;
@@ -309,6 +282,7 @@ pub async fn sync_status(context: Arc<NodeContext>) {
         tokio::select! {
             _ = ticks.tick() => {}
             Ok(()) = node_changes.changed() => {}
+            Ok(()) = device_changes.changed() => {}
             changed = network.changed() => {
                 if changed.is_err() {
                     ticks.tick().await;
@@ -322,14 +296,14 @@ pub async fn sync_status(context: Arc<NodeContext>) {
             .nodes
             .get("", &config.node_name)
             .is_some_and(|node| ready_condition(&node) != Some(ready));
-        let data_dir = config.data_dir.clone();
-        let store = context.images.store().clone();
-        let readings = task::spawn_blocking(move || (read_memory_and_disk(&data_dir), images(&store))).await;
-        let Ok((memory_and_disk, images)) = readings else {
+        let (node, store) = (Arc::clone(&context), context.images.store().clone());
+        let read_health = move || node_health(&node, &read_memory_and_disk(&node.config.data_dir), ready);
+        let readings = task::spawn_blocking(move || (read_health(), images(&store))).await;
+        let Ok((health, images)) = readings else {
             continue;
         };
-        let health = health(&memory_and_disk, ready);
-        let fingerprint = json!([format!("{health:?}"), images]);
+        let devices = context.devices.amounts();
+        let fingerprint = json!([devices, format!("{health:?}"), images]);
         let due = is_overwritten
             || written
                 .as_ref()
@@ -351,6 +325,10 @@ pub async fn sync_status(context: Arc<NodeContext>) {
             }
         };
         let mut body = json!({"status": status(config, &machine, health, images, &old["status"], now)});
+        for (name, capacity, allocatable) in devices {
+            body["status"]["capacity"][&name] = capacity.to_string().into();
+            body["status"]["allocatable"][&name] = allocatable.to_string().into();
+        }
         body["status"]["runtimeHandlers"] = runtime_handlers(context.runtime.features(), &machine.kernel);
         match config
             .client
@@ -404,6 +382,19 @@ mod tests {
             .disk_pressure
         };
         assert!(!large(20 << 30) && large(1 << 30));
+    }
+
+    #[test]
+    fn pods_above_the_allocatable_memory_are_pressure() {
+        let machine = Machine {
+            memory_available_bytes: 1 << 30,
+            ..Machine::default()
+        };
+        let is_low = |reserves: &Reserves, mib: i64| is_low_on_memory(reserves, &machine, 1000 << 20, || mib << 20);
+        let mut reserves = Reserves::default();
+        assert!(!is_low(&reserves, 990));
+        reserves.system.insert("memory".into(), Quantity("400Mi".into()));
+        assert!(!is_low(&reserves, 500) && is_low(&reserves, 501));
     }
 
     #[test]

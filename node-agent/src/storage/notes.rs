@@ -79,7 +79,7 @@ pub(super) fn remap_kubelet_path(path: &str) -> Option<PathBuf> {
         })
 }
 
-pub(super) fn path_on_node(context: &StorageContext, path: &str) -> PathBuf {
+pub(crate) fn path_on_node(context: &StorageContext, path: &str) -> PathBuf {
     remap_kubelet_path(path).map_or_else(|| path.into(), |remapped| context.config.data_dir.join(remapped))
 }
 

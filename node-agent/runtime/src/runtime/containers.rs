@@ -310,7 +310,20 @@ impl Inner {
         self.cgroups.create(&cgroup, &spec.resources)?;
         self.cgroups.apply(&cgroup, &spec.resources)?;
         if !spec.privileged {
-            self.cgroups.restrict_devices(&cgroup, &device_rules(&spec.devices));
+            let mut rules = device_rules(&spec.devices);
+            let allowed = spec
+                .device_nodes
+                .iter()
+                .filter(|node| node.kind != 'p' && !node.access.is_empty());
+            rules.extend(allowed.map(|node| (node.kind, node.major, node.minor, node.access.clone())));
+            self.cgroups.restrict_devices(&cgroup, &rules);
+        }
+        if !spec.hooks.is_empty() {
+            let (path, config) = (
+                container.dir.join("config.json"),
+                crate::hooks::config(spec, &container.dir),
+            );
+            crate::private::write(&path, config.to_string().as_bytes()).map_err(Error::io("writing", &path))?;
         }
         if let RootfsSource::Overlay { upper, work, .. } = &spec.rootfs.source {
             let is_new = !upper.exists();

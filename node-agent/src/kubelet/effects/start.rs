@@ -17,6 +17,7 @@ use super::cleanup::{remove_files, remove_run};
 use super::sandbox::POD_PIDS_MAX;
 use super::stop::{kill, run_hook};
 use super::{blocking, uid};
+use crate::devices::{Grants, Unavailable};
 use crate::fence::admission;
 use crate::kubelet::context::{Context, PodSources};
 use crate::kubelet::decide::{isolation, pod_actions};
@@ -76,8 +77,8 @@ pub async fn start_container(
     };
     let values = sources.sources(context, pod);
     let pull_secrets = values.pull_secrets(pod);
-    // The pull and the hook can be cancelled, because they may take long and must not delay a deletion. The steps
-    // between them are quick and always complete.
+    // The pull, the calls to device plug-ins and the hook can be cancelled, because they may take long and must not
+    // delay a deletion. The steps between them are quick and always complete.
     let mut cancelled = cancelled.fuse();
     let image = tokio::select! {
         image = context.images.ensure(pod, &container, &pull_secrets) => image,
@@ -86,6 +87,26 @@ pub async fn start_container(
     let image = match image {
         Ok(image) => image,
         Err(waiting) => return Started::No(waiting),
+    };
+    let grants = tokio::select! {
+        biased;
+        grants = context.devices.prepare(pod, &container) => grants,
+        Ok(()) = &mut cancelled => return Started::No(waiting("ContainerCreating", "", RETRY_DELAY)),
+    };
+    let grants = match grants {
+        Ok(grants) => grants,
+        Err(error) => {
+            // Only the second reason makes the retries back off.
+            let reason = if error.is::<Unavailable>() {
+                "ContainerCreating"
+            } else {
+                "CreateContainerError"
+            };
+            context
+                .events
+                .pod(pod, Some(name), true, "Failed", format!("Error: {error:#}"));
+            return Started::No(waiting(reason, format!("{error:#}"), RETRY_DELAY));
+        }
     };
     let platform_note = platform_note(&image);
     let guard = match admission::admit(context, pod).await {
@@ -123,6 +144,7 @@ pub async fn start_container(
                     sandbox: &sandbox,
                     sources: &values,
                     image: &image,
+                    grants: &grants,
                 },
             )
         })
@@ -228,6 +250,7 @@ struct CreateParams<'a> {
     sandbox: &'a SandboxRecord,
     sources: &'a crate::pod::sources::Sources,
     image: &'a trierarch_images::Image,
+    grants: &'a Grants,
 }
 
 /// Creates a container. On failure, removes the files that were prepared for it.
@@ -251,6 +274,7 @@ fn prepare_and_create(
         sandbox,
         sources,
         image,
+        grants,
     } = params;
     let (id, attempt) = (id.clone(), *attempt);
     let config_error = |message: String| waiting("CreateContainerConfigError", message, RETRY_DELAY);
@@ -414,6 +438,9 @@ fn prepare_and_create(
     }
     log_links::add_mounts(&context.config.data_dir, &mut spec.mounts)
         .map_err(|e| create_error(format!("cannot mount the pod logs in /var/log: {e}")))?;
+    grants
+        .apply(&mut spec, &env, &|path| storage::path_on_node(&context.storage, path))
+        .map_err(|e| create_error(format!("{e:#}")))?;
     volumes::nested::prepare(&dirs, pod, &mut spec).map_err(|e| create_error(e.to_string()))?;
     spec.devices = devices;
     mount_records.add_groups(&mut spec.user.additional_gids);

@@ -151,6 +151,9 @@ impl PodWorker {
         self.retry_pulls();
         let is_terminating =
             self.vanished || self.pod.metadata.deletion_timestamp.is_some() || self.record.failure.is_some();
+        if self.record.sandbox.is_none() && (is_terminating || self.is_complete()) {
+            self.context.devices.release(&self.uid(), &self.context.runtime);
+        }
         if let Some(spec) = self.pod.spec.as_ref().filter(|_| !is_terminating) {
             restart_all::begin_if_due(spec, &mut self.record, &self.live);
         }
@@ -342,12 +345,18 @@ impl Actor for PodWorker {
         }
         self.adopt(ctx);
         self.start_projections(ctx);
+        if crate::devices::requested_by(&self.pod).next().is_some() {
+            self.follow_devices(self.context.devices.changed.subscribe(), ctx);
+        }
         self.reconcile(ctx);
     }
 
     fn stopped(&mut self, _: &mut Self::Context) {
         let uid = self.uid();
         self.context.images.forget_pod(&uid);
+        if self.live.cleaned {
+            self.context.devices.release(&uid, &self.context.runtime);
+        }
         self.context.events.forget(&uid);
         self.probes.clear();
         metrics::probes::forget_pod(&uid);

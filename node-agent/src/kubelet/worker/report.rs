@@ -25,13 +25,25 @@ const STATUS_DEBOUNCE_UNDER_LOAD: SignedDuration = SignedDuration::from_secs(2);
 
 impl PodWorker {
     pub(super) fn status(&self, now: Timestamp) -> PodStatus {
-        pod_status::compute(&pod_status::Input {
+        let mut status = pod_status::compute(&pod_status::Input {
             pod: &self.pod,
             record: &self.record,
             live: &self.live,
             host_ips: &self.context.host_ips(),
             now,
-        })
+        });
+        self.context.devices.add_health(&self.uid(), &mut status);
+        status
+    }
+
+    /// Updates the status whenever the health of the node's devices may have changed.
+    pub(super) fn follow_devices(&self, mut changes: tokio::sync::watch::Receiver<()>, ctx: &mut ActorContext<Self>) {
+        let changed = async move { changes.changed().await.map(|()| changes) };
+        ctx.spawn(changed.into_actor(self).map(|changed, act, ctx| {
+            let Ok(changes) = changed else { return };
+            act.follow_devices(changes, ctx);
+            act.handle(WorkerEvent::Tick, ctx);
+        }));
     }
 
     /// Returns whether a container has exited because its image was changed. If the new one starts at once, the pod is

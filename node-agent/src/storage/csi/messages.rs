@@ -3,8 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message;
-
 pub(super) type Map = BTreeMap<String, String>;
 
 // The capabilities that a driver reports (`NodeServiceCapability.RPC.Type`).
@@ -14,16 +12,11 @@ pub(super) const EXPAND_VOLUME: i32 = 3;
 pub(super) const SINGLE_NODE_MULTI_WRITER: i32 = 5;
 pub(super) const VOLUME_MOUNT_GROUP: i32 = 6;
 
-macro_rules! messages {
-    ($($(#[$doc:meta])* $name:ident { $($field:ident: $kind:ty = ($($how:tt)*)),* })*) => {$(
-        $(#[$doc])*
-        #[derive(Clone, Message)]
-        pub(super) struct $name { $(#[prost($($how)*)] pub(super) $field: $kind),* }
-    )*};
-}
-
-messages! {
-    PluginInfo { sort: String = (string), name: String = (string), endpoint: String = (string) }
+crate::grpc::messages! {
+    PluginInfo {
+        sort: String = (string), name: String = (string), endpoint: String = (string),
+        versions: Vec<String> = (string, repeated)
+    }
     RegistrationStatus { is_registered: bool = (bool), error: String = (string) }
     NodeInfo { id: String = (string), volumes_max: i64 = (int64), topology: Option<Topology> = (message) }
     Topology { segments: Map = (btree_map = "string, string") }

@@ -8,7 +8,6 @@ mod messages;
 mod plugins;
 mod republish;
 mod request;
-mod rpc;
 mod usage;
 mod volume;
 
@@ -21,6 +20,7 @@ pub(crate) use self::republish::republish;
 pub(super) use self::request::PublishOptions;
 pub(crate) use self::usage::usage;
 pub(super) use self::volume::{publish, report_volumes_in_use, unpublish};
+use crate::grpc::client as rpc;
 use crate::storage::context::StorageContext;
 
 pub(crate) async fn run(context: Arc<StorageContext>) {

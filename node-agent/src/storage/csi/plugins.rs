@@ -1,5 +1,5 @@
 //! Tracks the CSI drivers that run on the node. Each creates a socket in `plugins_registry`, and the node's CSINode
-//! object lists them.
+//! object lists them. Device plug-ins that register there are passed on to [`crate::devices`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::AsFd as _;
@@ -106,6 +106,7 @@ pub(super) async fn watch_registry(context: &StorageContext) -> anyhow::Result<(
         vec![0; 4096],
         true,
     );
+    let mut device_plugins = BTreeSet::new();
     loop {
         let entries = std::fs::read_dir(&directories[0])?
             .flatten()
@@ -115,23 +116,22 @@ pub(super) async fn watch_registry(context: &StorageContext) -> anyhow::Result<(
             .map(|(path, found)| (path, found.mtime(), found.mtime_nsec()))
             .collect();
         let (before, mut running) = (context.plugins.running.borrow().clone(), BTreeMap::new());
+        device_plugins.retain(|known| sockets.contains(known));
         for socket in &sockets {
+            if device_plugins.contains(socket) {
+                continue;
+            }
             let plugin = match before.get(socket) {
-                Some(known) => Ok(Arc::clone(known)),
+                Some(known) => Ok(Some(Arc::clone(known))),
                 None => tokio::time::timeout(REGISTRATION_TIMEOUT, register(context, &socket.0))
                     .await
                     .unwrap_or_else(|elapsed| Err(elapsed.into())),
             };
-            running.extend(
-                plugin
-                    .inspect_err(|error| {
-                        tracing::debug!(
-                            error = format!("{error:#}"),
-                            "Could not register a CSI driver; will retry"
-                        )
-                    })
-                    .map(|plugin| (socket.clone(), plugin)),
-            );
+            match plugin {
+                Ok(Some(driver)) => drop(running.insert(socket.clone(), driver)),
+                Ok(None) => device_plugins.extend([socket.clone()]),
+                Err(error) => tracing::debug!(error = format!("{error:#}"), "Could not register a plug-in; will retry"),
+            }
         }
         context.plugins.running.send_replace(running.clone());
         if !is_reported || !running.keys().eq(before.keys()) {
@@ -140,49 +140,61 @@ pub(super) async fn watch_registry(context: &StorageContext) -> anyhow::Result<(
                 .inspect_err(|error| tracing::warn!(%error, "Could not report the node's CSI drivers to the masters"))
                 .is_ok();
         }
+        let has_failed = running.len() + device_plugins.len() < sockets.len();
         tokio::select! {
             read = events.read(&mut ignored) => drop(read?),
             () = context.plugins.limit_changed.notified() => is_reported = false,
-            () = tokio::time::sleep(RETRY_DELAY), if !is_reported || running.len() < sockets.len() => {}
+            () = tokio::time::sleep(RETRY_DELAY), if !is_reported || has_failed => {}
         }
     }
 }
 
-async fn register(context: &StorageContext, socket: &Path) -> anyhow::Result<Arc<Plugin>> {
-    let PluginInfo { sort, name, endpoint } = call(socket, "pluginregistration.Registration/GetInfo", &()).await?;
-    ensure!(sort == "CSIPlugin", "{name} is a {sort}");
+/// Returns the CSI driver at the socket, or `None` for a device plug-in.
+async fn register(context: &StorageContext, socket: &Path) -> anyhow::Result<Option<Arc<Plugin>>> {
+    let PluginInfo {
+        sort,
+        name,
+        endpoint,
+        versions,
+    } = call(socket, "pluginregistration.Registration/GetInfo", &()).await?;
     let endpoint = if endpoint.is_empty() {
         socket.to_owned()
     } else {
         path_on_node(context, &endpoint)
     };
+    if sort == "DevicePlugin" {
+        let outcome = context.devices.register(&name, endpoint, &versions);
+        notify(socket, outcome.as_ref().err()).await?;
+        return outcome.map(|()| None);
+    }
+    ensure!(sort == "CSIPlugin", "{name} is a {sort}");
     let responses = tokio::try_join!(
         call(&endpoint, "csi.v1.Node/NodeGetInfo", &()),
         call(&endpoint, "csi.v1.Node/NodeGetCapabilities", &())
     );
-    let status = RegistrationStatus {
-        is_registered: responses.is_ok(),
-        error: responses
-            .as_ref()
-            .err()
-            .map(|error| format!("{error:#}"))
-            .unwrap_or_default(),
-    };
-    call::<()>(
-        socket,
-        "pluginregistration.Registration/NotifyRegistrationStatus",
-        &status,
-    )
-    .await?;
+    notify(socket, responses.as_ref().err()).await?;
     let (node, node_capabilities): (NodeInfo, _) = responses?;
     tracing::info!(name, "Registered a CSI driver");
-    Ok(Arc::new(Plugin {
+    Ok(Some(Arc::new(Plugin {
         name,
         endpoint,
         volumes_max: node.volumes_max.into(),
         node,
         capabilities: node_capabilities,
-    }))
+    })))
+}
+
+async fn notify(socket: &Path, error: Option<&anyhow::Error>) -> anyhow::Result<()> {
+    let status = RegistrationStatus {
+        is_registered: error.is_none(),
+        error: error.map(|error| format!("{error:#}")).unwrap_or_default(),
+    };
+    call(
+        socket,
+        "pluginregistration.Registration/NotifyRegistrationStatus",
+        &status,
+    )
+    .await
 }
 
 /// Updates the node's topology labels and its CSINode object, from which provisioners and attachers learn the node's

@@ -5,12 +5,14 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full, Limited};
+use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 
+use super::frame;
 use crate::helper_process;
 
 /// The same timeout as the kubelet's, because a first mount may format a disk.
@@ -33,19 +35,19 @@ struct Status {
 
 /// Returns whether a call has certainly failed. After a timeout or a broken connection, the driver may still have
 /// completed the operation.
-pub(super) fn is_final(error: &anyhow::Error) -> bool {
+pub(crate) fn is_final(error: &anyhow::Error) -> bool {
     error
         .downcast_ref::<Status>()
         .is_some_and(|status| !NON_FINAL_CODES.contains(&status.code.as_str()))
 }
 
-pub(super) fn is_not_found(error: &anyhow::Error) -> bool {
+pub(crate) fn is_not_found(error: &anyhow::Error) -> bool {
     error
         .downcast_ref::<Status>()
         .is_some_and(|status| status.code == NOT_FOUND)
 }
 
-pub(super) async fn call<A: Message + Default>(
+pub(crate) async fn call<A: Message + Default>(
     socket: &Path,
     method: &str,
     request: &impl Message,
@@ -53,22 +55,51 @@ pub(super) async fn call<A: Message + Default>(
     Ok(A::decode(exchange(socket, method, request.encode_to_vec()).await?)?)
 }
 
+/// The responses to a streaming call. Dropping it cancels the call.
+pub(crate) struct Responses {
+    body: Incoming,
+    buffer: BytesMut,
+}
+
+impl Responses {
+    /// Calls a method that takes an empty request.
+    pub(crate) async fn open(socket: &Path, method: &str) -> anyhow::Result<Self> {
+        Ok(Self {
+            body: send(socket, method, &[]).await?.into_body(),
+            buffer: BytesMut::new(),
+        })
+    }
+
+    /// Waits for the next response. The end of the stream is an error.
+    pub(crate) async fn next<A: Message + Default>(&mut self) -> anyhow::Result<A> {
+        loop {
+            if let Some(message) = frame::take(&mut self.buffer)? {
+                return Ok(A::decode(message)?);
+            }
+            let part = self.body.frame().await.context("the stream has ended")??;
+            self.buffer.extend_from_slice(&part.into_data().unwrap_or_default());
+        }
+    }
+}
+
+async fn send(socket: &Path, method: &str, message: &[u8]) -> anyhow::Result<http::Response<Incoming>> {
+    let stream = helper_process::connect(socket)
+        .await
+        .context("the driver is not running")?;
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+    tokio::spawn(connection);
+    let request = http::Request::post(format!("http://localhost/{method}"))
+        .header("content-type", "application/grpc")
+        .header("te", "trailers");
+    Ok(sender
+        .send_request(request.body(Full::new(frame::encode(message)?))?)
+        .await?)
+}
+
 fn exchange<'a>(socket: &'a Path, method: &'a str, message: Vec<u8>) -> BoxFuture<'a, anyhow::Result<Bytes>> {
     let work = async move {
-        let stream = helper_process::connect(socket)
-            .await
-            .context("the driver is not running")?;
-        let (mut sender, connection) =
-            hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
-        tokio::spawn(connection);
-        let frame = [&[0], &u32::try_from(message.len())?.to_be_bytes()[..], &message].concat();
-        let request = http::Request::post(format!("http://localhost/{method}"))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers");
-        let (head, body) = sender
-            .send_request(request.body(Full::new(Bytes::from(frame)))?)
-            .await?
-            .into_parts();
+        let (head, body) = send(socket, method, &message).await?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX)
             .collect()
             .await
