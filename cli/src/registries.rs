@@ -1,17 +1,36 @@
 //! Selects the registries and credentials that image commands use.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use serde_json::{Value, json};
 use trierarch_client::{Client, Config, kubeconfig};
-use trierarch_images::{Auth, Keychain, Mirror, RegistryOptions};
+use trierarch_images::{Auth, Keychain, Mirror, Registries, RegistriesFile, RegistryOptions};
 
 use crate::machine::{self, Instance, Role};
 
 /// The timeout of a token request to a master.
 const TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The environment variable that names another `registries.yaml`.
+pub const FILE_VARIABLE: &str = "TRIERARCH_PRIVATE_REGISTRY";
+
+/// Reads this machine's `registries.yaml`, and prints its problems.
+pub fn settings() -> Arc<Registries> {
+    let path = match std::env::var_os(FILE_VARIABLE).filter(|path| !path.is_empty()) {
+        Some(path) => path.into(),
+        // Users other than root may not even be allowed to look for the file.
+        None if Path::new(RegistriesFile::DEFAULT_PATH).exists() => RegistriesFile::DEFAULT_PATH.into(),
+        None => return Arc::default(),
+    };
+    let (registries, problems) = RegistriesFile::new(path, false).read();
+    for problem in problems {
+        eprintln!("warning: {problem}");
+    }
+    registries
+}
 
 /// Returns the path of the file in which `trierarch login` stores credentials, in the format of Docker's `config.json`.
 pub fn credentials_path() -> Option<PathBuf> {
@@ -27,18 +46,18 @@ fn config_dir(variable: &str, default_in_home: &str) -> Option<PathBuf> {
     read(variable).or_else(|| Some(read("HOME")?.join(default_in_home)))
 }
 
-/// Returns options that use the registry in the image name, with the credentials from `trierarch login` and `docker
-/// login`.
+/// Returns options that use the registry in the image name and its mirrors, with the credentials from `trierarch
+/// login` and `docker login`.
 pub fn direct_options() -> RegistryOptions {
     let mut keychain = Keychain::empty();
-    for path in [
-        credentials_path(),
-        config_dir("DOCKER_CONFIG", ".docker").map(|folder| folder.join("config.json")),
-    ]
-    .into_iter()
-    .flatten()
-    {
-        if let Err(error) = keychain.add_file(&path) {
+    keychain.use_registries(settings());
+    let docker = config_dir("DOCKER_CONFIG", ".docker").map(|folder| folder.join("config.json"));
+    for path in credentials_path().iter().chain(&docker) {
+        let added = keychain.add_file(path).and_then(|()| match std::fs::read(path) {
+            Ok(json) if Some(path) == docker.as_ref() => keychain.use_helpers(&json),
+            _ => Ok(()),
+        });
+        if let Err(error) = added {
             eprintln!(
                 "Ignoring the credentials in {}: {:#}",
                 path.display(),

@@ -1,6 +1,6 @@
 //! Makes a proxy on the host's loopback address, such as a local helper or tunnel to a corporate proxy, reachable from
 //! nodes. A node has its own loopback interface, so the same address there is forwarded to the host. Pods cannot reach
-//! it.
+//! it. The same applies to the endpoints in `registries.yaml`.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -55,7 +55,9 @@ fn parse_loopback_proxy(proxy: &str) -> Option<SocketAddr> {
 /// # Errors
 /// Fails if the namespace cannot be entered or the address is already in use there.
 pub fn expose_in_node(node: PathBuf, tasks: &mut JoinSet<()>) -> anyhow::Result<()> {
-    let proxy_addresses = loopback_proxies(|name| std::env::var(name).ok());
+    let mut proxy_addresses = loopback_proxies(|name| std::env::var(name).ok());
+    let registries = crate::registries::settings();
+    proxy_addresses.extend(registries.endpoint_urls().filter_map(|url| parse_loopback_proxy(&url)));
     if proxy_addresses.is_empty() {
         return Ok(());
     }

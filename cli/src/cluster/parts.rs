@@ -115,6 +115,10 @@ pub fn command(topology: &Topology, component: &str, program: &Path) -> anyhow::
         .stderr(log)
         .env(crate::log::FILE_VARIABLE, &path)
         .current_dir("/");
+    match std::env::var_os(crate::registries::FILE_VARIABLE).map(std::path::absolute) {
+        Some(Ok(path)) => command.env(crate::registries::FILE_VARIABLE, path),
+        _ => command.env_remove(crate::registries::FILE_VARIABLE),
+    };
     Ok(command)
 }
 

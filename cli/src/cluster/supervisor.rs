@@ -315,6 +315,8 @@ impl Supervisor {
             .arg(&node_dir)
             .arg("--images-dir")
             .arg(topology.images_dir())
+            .arg("--image-import-dir")
+            .arg(topology.data_dir.join("import"))
             .args(["--cgroup-parent", &path])
             .arg("--resolv-conf")
             .arg(node_dir.join(NODE_RESOLV_CONF))

@@ -1,36 +1,16 @@
 //! Registry credentials, in the formats of `~/.docker/config.json` and of image pull secrets.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::path::Path;
+use std::sync::Arc;
 
-use base64::Engine;
 use serde::Deserialize;
 use trierarch_runtime::text;
 
+use crate::auth::{Auth, Entry};
 use crate::build::glob::Glob;
 use crate::reference::Reference;
-
-/// How to authenticate to one registry.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub enum Auth {
-    /// No authentication.
-    #[default]
-    Anonymous,
-    /// User name and password.
-    Basic {
-        username: String,
-        /// Password or access token.
-        password: String,
-    },
-    /// A bearer token that is sent unchanged.
-    Bearer(String),
-    /// An identity token: an OAuth2 refresh token that the registry's token service exchanges for access tokens.
-    Identity(String),
-}
-
-/// The user name that marks the password as an identity token, in formats that only hold a name and a password.
-pub(crate) const IDENTITY_USER: &str = "<token>";
+use crate::registries::settings::Registries;
 
 /// Credentials by registry, from one or more configuration files. Earlier files take precedence.
 #[derive(Clone, Debug, Default)]
@@ -38,6 +18,8 @@ pub struct Keychain {
     /// Pairs of a pattern and its credentials. A pattern is a host, which may contain wildcards, with an optional port
     /// and path.
     entries: Vec<(String, Auth)>,
+    helpers: Helpers,
+    pub(crate) registries: Arc<Registries>,
 }
 
 /// An error from reading a credentials file.
@@ -63,14 +45,12 @@ struct ConfigFile {
     auths: Option<BTreeMap<String, Entry>>,
 }
 
-#[derive(Deserialize, Default)]
-#[serde(default, rename_all = "camelCase")]
-struct Entry {
-    auth: String,
-    username: String,
-    password: String,
-    identitytoken: String,
-    registrytoken: String,
+/// The names of Docker's credential helpers.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Helpers {
+    creds_store: Option<String>,
+    cred_helpers: Option<BTreeMap<String, String>>,
 }
 
 impl Keychain {
@@ -115,6 +95,39 @@ impl Keychain {
         }
     }
 
+    /// Uses the credential helpers that the user's own Docker `config.json` names. Helpers are programs, so never pass
+    /// a pull secret.
+    ///
+    /// # Errors
+    /// Fails if the content cannot be parsed.
+    pub fn use_helpers(&mut self, json: &[u8]) -> Result<(), CredentialsError> {
+        self.helpers = serde_json::from_str(&text::decode(json)?)?;
+        Ok(())
+    }
+
+    /// Uses the credentials and certificates of a `registries.yaml`, and the mirrors that they are for.
+    pub fn use_registries(&mut self, registries: Arc<Registries>) {
+        self.registries = registries;
+    }
+
+    /// Whether any stored credentials match the image's own registry.
+    pub fn has_credentials(&self, reference: &Reference) -> bool {
+        !self.lookup(reference).is_empty() || self.registries.has_credentials(reference.host())
+    }
+
+    /// Returns the name of the credential helper for a host.
+    pub(crate) fn helper(&self, host: &str) -> Option<&String> {
+        let own = self
+            .helpers
+            .cred_helpers
+            .iter()
+            .flatten()
+            .find(|(key, _)| pattern(key) == host);
+        own.map(|(_, name)| name)
+            .or(self.helpers.creds_store.as_ref())
+            .filter(|name| !name.is_empty())
+    }
+
     pub fn add(&mut self, host: &str, auth: Auth) {
         self.entries.push((pattern(host), auth));
     }
@@ -122,10 +135,15 @@ impl Keychain {
     /// Returns all credentials that match an image's repository, most specific pattern first. The client tries them in
     /// that order.
     pub fn lookup(&self, reference: &Reference) -> Vec<Auth> {
+        self.lookup_at(&[reference.host()], reference.path())
+    }
+
+    /// Like [`Keychain::lookup`], for a repository on a host that has these spellings.
+    pub(crate) fn lookup_at(&self, hosts: &[&str], repository: &str) -> Vec<Auth> {
         let mut matching: Vec<&(String, Auth)> = self
             .entries
             .iter()
-            .filter(|(pattern, _)| pattern_matches(pattern, reference))
+            .filter(|(pattern, _)| hosts.iter().any(|host| pattern_matches(pattern, host, repository)))
             .collect();
         matching.sort_by_key(|(pattern, _)| std::cmp::Reverse(pattern.len()));
         let mut auths: Vec<Auth> = Vec::new();
@@ -135,43 +153,6 @@ impl Keychain {
             }
         }
         auths
-    }
-}
-
-impl Entry {
-    fn auth(self) -> Option<Auth> {
-        if !self.registrytoken.is_empty() {
-            return Some(Auth::Bearer(self.registrytoken));
-        }
-        if !self.identitytoken.is_empty() {
-            return Some(Auth::Identity(self.identitytoken));
-        }
-        let (username, password) = match self.auth.is_empty() {
-            true => (self.username, self.password),
-            false => {
-                let decoded = base64::engine::general_purpose::STANDARD
-                    .decode(self.auth.split_whitespace().collect::<String>())
-                    .ok()?;
-                let text = String::from_utf8(decoded).ok()?;
-                let (username, password) = text.split_once(':')?;
-                (username.to_owned(), password.trim_end_matches('\0').to_owned())
-            }
-        };
-        if username == IDENTITY_USER {
-            return Some(Auth::Identity(password));
-        }
-        (!username.is_empty()).then_some(Auth::Basic { username, password })
-    }
-}
-
-impl fmt::Debug for Auth {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Anonymous => f.write_str("Anonymous"),
-            Self::Basic { username, .. } => write!(f, "Basic({username}, ...)"),
-            Self::Bearer(_) => f.write_str("Bearer(...)"),
-            Self::Identity(_) => f.write_str("Identity(...)"),
-        }
     }
 }
 
@@ -192,13 +173,13 @@ fn pattern(key: &str) -> String {
 
 /// Spec: Kubernetes' rules for pull secrets: each part of the host may be a glob, the port must be equal, the path is a
 /// prefix.
-fn pattern_matches(pattern: &str, reference: &Reference) -> bool {
+fn pattern_matches(pattern: &str, registry: &str, repository: &str) -> bool {
     let (host, path) = pattern.split_once('/').unwrap_or((pattern, ""));
     let split_port = |host: &str| -> (String, String) {
         let (name, port) = host.rsplit_once(':').unwrap_or((host, ""));
         (name.to_owned(), port.to_owned())
     };
-    let ((pattern_name, pattern_port), (name, port)) = (split_port(host), split_port(reference.host()));
+    let ((pattern_name, pattern_port), (name, port)) = (split_port(host), split_port(registry));
     let parts: Vec<&str> = pattern_name.split('.').collect();
     let host_parts: Vec<&str> = name.split('.').collect();
     pattern_port == port
@@ -207,7 +188,7 @@ fn pattern_matches(pattern: &str, reference: &Reference) -> bool {
             .iter()
             .zip(&host_parts)
             .all(|(glob, text)| Glob::name(glob).is_ok_and(|glob| glob.is_match(text)))
-        && reference.path().starts_with(path)
+        && repository.starts_with(path)
 }
 
 #[cfg(test)]
@@ -251,6 +232,18 @@ mod tests {
             user_for(&keychain(r#"{"k.io":{"username":"u","password":"p"}}"#), "k.io/x"),
             ["u:p"],
             "legacy form"
+        );
+    }
+
+    #[test]
+    fn helpers_are_chosen_by_host_and_never_by_a_pull_secret() {
+        let json = r#"{"credsStore":"all","credHelpers":{"https://index.docker.io/v1/":"hub","k.io":""}}"#;
+        let mut keys = keychain(json);
+        assert_eq!(keys.helper("docker.io"), None);
+        keys.use_helpers(json.as_bytes()).unwrap();
+        assert_eq!(
+            ["docker.io", "k.io", "q.io"].map(|host| keys.helper(host).map(String::as_str)),
+            [Some("hub"), None, Some("all")]
         );
     }
 

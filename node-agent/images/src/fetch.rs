@@ -17,7 +17,7 @@ use oci_spec::distribution::Reference;
 use reqwest::{RequestBuilder, Response, Url};
 
 use crate::MANIFEST_BYTES_MAX;
-use crate::credentials::{Auth, IDENTITY_USER};
+use crate::auth::{Auth, IDENTITY_USER};
 use crate::digest::{Algorithm, Digest};
 
 /// The timeout of a request for a manifest or a token.
@@ -127,7 +127,8 @@ pub(crate) enum Purpose {
 /// A client for one repository of a registry.
 pub(crate) struct Remote {
     http: reqwest::Client,
-    scheme: &'static str,
+    /// The URL of the API, which usually ends in `/v2`.
+    base: String,
     image: Reference,
     auth: Auth,
     purpose: Purpose,
@@ -144,15 +145,14 @@ pub(crate) struct BlobBody {
 }
 
 impl Remote {
-    pub(crate) fn new(http: reqwest::Client, https: bool, image: Reference, auth: Auth, purpose: Purpose) -> Self {
-        let scheme = if https { "https" } else { "http" };
+    pub(crate) fn new(http: reqwest::Client, base: String, image: Reference, auth: Auth, purpose: Purpose) -> Self {
         let initial_authorization = match &auth {
             Auth::Bearer(token) => Some(sensitive_header(&format!("Bearer {token}"))),
             Auth::Anonymous | Auth::Basic { .. } | Auth::Identity(_) => None,
         };
         Self {
             http,
-            scheme,
+            base,
             image,
             auth,
             purpose,
@@ -187,7 +187,7 @@ impl Remote {
 
     /// Checks that the registry accepts the credentials.
     pub(crate) async fn probe(&self) -> Result<(), Error> {
-        let url = format!("{}/", self.base());
+        let url = format!("{}/", self.base);
         let response = self
             .send(|http| Ok(http.get(&url).timeout(SMALL_REQUEST_TIMEOUT)))
             .await?;
@@ -245,8 +245,7 @@ impl Remote {
         loop {
             let mut request = build_request(&self.http)?.build()?;
             // A registry may direct uploads to other hosts. Do not send credentials to those.
-            let is_registry_origin =
-                Url::parse(&self.base()).is_ok_and(|registry_url| registry_url.origin() == request.url().origin());
+            let is_registry_origin = self.is_registry_origin(request.url());
             if is_registry_origin && let Some(authorization) = self.authorization(challenge.as_ref()).await? {
                 request.headers_mut().insert(AUTHORIZATION, authorization);
             }
@@ -254,7 +253,8 @@ impl Remote {
             // The token has expired, or the registry requires one only for this repository.
             let is_challenge =
                 response.status() == StatusCode::UNAUTHORIZED && response.headers().contains_key(WWW_AUTHENTICATE);
-            if !is_challenge || !is_registry_origin || challenge.is_some() {
+            // A challenge names the host that receives the credentials, so the target of a redirect must not issue one.
+            if !is_challenge || !is_registry_origin || !self.is_registry_origin(response.url()) || challenge.is_some() {
                 return Ok(response);
             }
             challenge = Some(response.headers().clone());
@@ -277,11 +277,11 @@ impl Remote {
             .namespace()
             .map(|host| format!("?ns={host}"))
             .unwrap_or_default();
-        format!("{}/{}/{path}{namespace}", self.base(), self.image.repository())
+        format!("{}/{}/{path}{namespace}", self.base, self.image.repository())
     }
 
-    fn base(&self) -> String {
-        format!("{}://{}/v2", self.scheme, self.image.resolve_registry())
+    fn is_registry_origin(&self, url: &Url) -> bool {
+        Url::parse(&self.base).is_ok_and(|base| base.origin() == url.origin())
     }
 
     /// Returns the `Authorization` header for requests. `refused` holds the response headers if the previous request
@@ -294,15 +294,18 @@ impl Remote {
             _ => {}
         }
         let found = match refused {
-            Some(headers) => self.authorization_for_challenge(headers).await?,
+            Some(headers) => self.authorization_for_challenge(headers, true).await?,
             None => {
                 let response = self
                     .http
-                    .get(format!("{}/", self.base()))
+                    .get(format!("{}/", self.base))
                     .timeout(SMALL_REQUEST_TIMEOUT)
                     .send()
                     .await?;
-                self.authorization_for_challenge(response.headers()).await?
+                match self.is_registry_origin(response.url()) {
+                    true => self.authorization_for_challenge(response.headers(), false).await?,
+                    false => None,
+                }
             }
         };
         Ok(cached.insert(found).clone())
@@ -310,7 +313,11 @@ impl Remote {
 
     /// Returns the `Authorization` header for the challenge in `headers`, and fetches a token if needed. Spec: RFC
     /// 9110, WWW-Authenticate; distribution, "Token Authentication Specification".
-    async fn authorization_for_challenge(&self, headers: &HeaderMap) -> Result<Option<HeaderValue>, Error> {
+    async fn authorization_for_challenge(
+        &self,
+        headers: &HeaderMap,
+        is_for_repository: bool,
+    ) -> Result<Option<HeaderValue>, Error> {
         let texts: Vec<&str> = headers
             .get_all(WWW_AUTHENTICATE)
             .iter()
@@ -325,7 +332,17 @@ impl Remote {
         } else {
             "pull"
         };
-        let mut query = vec![("scope", format!("repository:{}:{actions}", self.image.repository()))];
+        // Under an endpoint such as `/v2/project`, the project is part of the repository's name.
+        let project = self
+            .base
+            .split_once("/v2/")
+            .map(|(_, path)| format!("{path}/"))
+            .unwrap_or_default();
+        let own = format!("repository:{project}{}:{actions}", self.image.repository());
+        // A mirror may know the repository under yet another name.
+        let demanded =
+            challenge_parameter(&text, "scope").filter(|_| is_for_repository && self.image.namespace().is_some());
+        let mut query = vec![("scope", demanded.unwrap_or(own))];
         query.extend(service.map(|service| ("service", service)));
         let response = self.request_token(&realm, &query).await?;
         let (status, wait) = (response.status(), retry_after(&response));
@@ -470,16 +487,21 @@ fn messages(errors: &[ErrorEntry]) -> String {
 
 /// Returns the realm (the token URL) and the service of a Bearer challenge, if `text` contains one.
 fn bearer_challenge(text: &str) -> Option<(String, Option<String>)> {
+    Some((
+        challenge_parameter(text, "realm")?,
+        challenge_parameter(text, "service"),
+    ))
+}
+
+fn challenge_parameter(text: &str, wanted: &str) -> Option<String> {
     let challenge = ChallengeParser::new(text)
         .filter_map(Result::ok)
         .find(|challenge| challenge.scheme.eq_ignore_ascii_case("bearer"))?;
-    let parameter = |wanted: &str| {
-        let mut parameters = challenge.params.iter();
-        parameters
-            .find(|(name, _)| name.eq_ignore_ascii_case(wanted))
-            .map(|(_, value)| value.to_unescaped())
-    };
-    Some((parameter("realm")?, parameter("service")))
+    let (_, value) = challenge
+        .params
+        .iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case(wanted))?;
+    Some(value.to_unescaped())
 }
 
 fn parse_token(json: &[u8]) -> Option<String> {

@@ -22,6 +22,7 @@ impl Store {
         if nothing_to_collect || registry_marker.try_exists().during("check for", &registry_marker)? {
             return Ok(Vec::new());
         }
+        self.release_archives()?;
         let manifests_in_use: HashSet<_> = self.pins()?.into_iter().map(|pin| pin.manifest).collect();
         let images = self.list()?;
         let in_use = images

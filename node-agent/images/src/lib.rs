@@ -8,10 +8,12 @@
 //! By design, this crate runs no daemon, mounts nothing except a build's own overlays, does not depend on Kubernetes,
 //! and supports only gzip and zstd as layer compression.
 
+mod auth;
 mod bounds;
 pub mod build;
 mod clock;
 mod compression;
+mod credential_helper;
 mod credentials;
 mod deprecated;
 mod digest;
@@ -24,6 +26,7 @@ mod free_space;
 mod gc;
 mod image;
 mod import;
+mod import_folder;
 mod layers;
 mod lease;
 mod login;
@@ -35,6 +38,7 @@ mod pull;
 mod push;
 mod reference;
 mod referrers;
+mod registries;
 pub mod registry;
 mod remote;
 mod removal;
@@ -47,23 +51,27 @@ pub mod to_remove;
 mod tree;
 mod unpack;
 
+pub use auth::Auth;
 pub use compression::Compression;
-pub use credentials::{Auth, Keychain};
+pub use credentials::Keychain;
 pub use digest::{Digest, DigestError};
 pub use error::{ExtractError, StoreError, chain};
 pub use export::{ExportError, ExportFormat, export};
 pub use gc::{Collected, UPLOAD_GRACE};
 pub use image::{Image, Layer, NameRecord};
 pub use import::{ImportError, ImportOptions, Imported, import};
+pub use import_folder::LoadedArchive;
 pub use layers::RootfsLayers;
 pub use lease::{Lease, Pin};
-pub use login::{LoginError, check_login};
+pub use login::{LoginError, check_login, check_login_with};
 pub use platform::Platform;
 pub use progress::{Event, Progress};
 pub use proxies::proxy_for;
 pub use pull::{PullError, fetch_content, pull};
 pub use push::{PushError, push};
 pub use reference::{DEFAULT_HOST, DEFAULT_TAG, Reference, ReferenceError};
+pub use registries::RegistriesFile;
+pub use registries::settings::Registries;
 pub use remote::{Mirror, RegistryOptions};
 pub use removal::Removed;
 pub use store::{Claim, Ingest, Store};

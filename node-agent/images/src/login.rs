@@ -1,9 +1,12 @@
 //! Verifies credentials with a registry before they are saved.
 
-use crate::credentials::Auth;
+use std::sync::Arc;
+
+use crate::auth::Auth;
 use crate::error::chain;
 use crate::fetch::Purpose;
 use crate::reference::Reference;
+use crate::registries::settings::Registries;
 use crate::remote::{Failure, RegistryOptions, classify, endpoints};
 
 /// An error from [`check_login`].
@@ -22,15 +25,28 @@ pub enum LoginError {
 /// # Errors
 /// Returns a [`LoginError`] if the host is invalid, the registry rejects the credentials, or the request fails.
 pub async fn check_login(host: &str, auth: Auth) -> Result<(), LoginError> {
+    check_login_with(host, auth, Arc::default()).await
+}
+
+/// Like [`check_login`], with the scheme and TLS settings from a `registries.yaml`.
+///
+/// # Errors
+/// Returns the same errors as [`check_login`].
+pub async fn check_login_with(host: &str, auth: Auth, registries: Arc<Registries>) -> Result<(), LoginError> {
     // Tokens are issued per repository. The repository need not exist.
     let name = Reference::parse(&format!("{host}/library/login"))
         .ok()
         .filter(|name| name.host() == host);
     let name = name.ok_or_else(|| LoginError::Host(host.to_owned()))?;
     let mut options = RegistryOptions::default();
-    options.keychain.add(host, auth);
+    options.keychain.add(host, auth.clone());
+    options.keychain.use_registries(registries);
     let mut reason = String::new();
-    for endpoint in endpoints(&name, &options) {
+    // Like a push, a login skips the mirrors.
+    for endpoint in endpoints(&name, &options, Purpose::Push)
+        .iter()
+        .filter(|endpoint| endpoint.auth == auth)
+    {
         reason = match endpoint.connect(&name, Purpose::Pull).await {
             Err(error) => chain(&error),
             Ok(remote) => match remote.probe().await {

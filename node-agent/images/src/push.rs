@@ -14,7 +14,7 @@ use crate::fetch::{Error, Purpose, Remote};
 use crate::image::{Image, descriptor_digest, is_index, media_type_of};
 use crate::progress::{Event, Progress};
 use crate::reference::Reference;
-use crate::remote::{Endpoint, Failure, RegistryOptions, backoff, classify, endpoints};
+use crate::remote::{ConnectError, Endpoint, Failure, RegistryOptions, backoff, classify, endpoints};
 use crate::store::Store;
 
 /// An error from [`push`].
@@ -63,7 +63,7 @@ pub async fn push(
         source,
     })?;
     let mut last_failure = None;
-    for endpoint in endpoints(destination, options) {
+    for endpoint in endpoints(destination, options, Purpose::Push) {
         if endpoint.is_other_registry(&last_failure) {
             break;
         }
@@ -77,6 +77,7 @@ pub async fn push(
         };
         let remote = match endpoint.connect(destination, Purpose::Push).await {
             Ok(remote) => remote,
+            Err(ConnectError::NoMoreCredentials) => continue,
             Err(error) => {
                 last_failure = Some((endpoint.label.clone(), refused_error(chain(&error))));
                 continue;

@@ -1,15 +1,19 @@
-//! Registry endpoints: mirrors are tried first, then the host in the image name.
+//! Registry endpoints: the masters are tried first, then the mirrors in `registries.yaml`, then
+//! the host in the image name.
 
-use std::sync::Once;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use oci_spec::distribution;
-use trierarch_tls::{Verifier, pem};
+use trierarch_tls::{AnyServer, Verifier, pem};
 
-use crate::credentials::{Auth, Keychain};
+use crate::auth::Auth;
+use crate::credentials::Keychain;
 use crate::fetch::{Error, Purpose, Remote};
 use crate::proxies::Proxies;
 use crate::reference::Reference;
+use crate::registries::address::{Address, is_loopback};
+use crate::registries::settings::Tls;
 
 /// A registry that is tried before the one in the image name. As in containerd, requests carry `?ns=HOST`: for
 /// `registry.k8s.io/pause:3.10`, the mirror receives `GET /v2/pause/manifests/3.10?ns=registry.k8s.io`.
@@ -41,15 +45,29 @@ pub struct RegistryOptions {
 /// One combination of host, scheme and credentials to try for an image.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
-    https: bool,
-    /// The mirror's `host:port`; `None` for the host in the name.
-    mirror: Option<String>,
-    auth: Auth,
+    pub(crate) role: Role,
+    pub(crate) address: Address,
+    /// The repository's path after rewriting.
+    repository: String,
+    pub(crate) auth: Auth,
+    /// The credential helper that replaces `auth`, and whether to skip the endpoint if it has no credentials.
+    helper: Option<(String, bool)>,
+    tls: Result<Tls, String>,
     /// If set, this CA replaces the system's CAs.
     only_ca_pem: Option<Vec<u8>>,
     extra_ca_pem: Vec<Vec<u8>>,
     /// The host name to show in messages.
     pub(crate) label: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Role {
+    /// One of [`RegistryOptions::mirrors`].
+    Master,
+    /// Another host that `registries.yaml` lists for the image.
+    Mirror,
+    /// The host in the image name.
+    Origin,
 }
 
 /// An error from creating the HTTP client for an endpoint.
@@ -61,6 +79,10 @@ pub(crate) enum ConnectError {
     LoadCaCertificates,
     #[error("the CA file of the registry contains no valid certificate")]
     ParseCaCertificates,
+    #[error("{0}")]
+    Settings(String),
+    #[error("the credential helper has no credentials")]
+    NoMoreCredentials,
 }
 
 /// The category of a failed request, which determines how the caller reacts.
@@ -83,54 +105,85 @@ const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 pub(crate) const USER_AGENT: &str = concat!("trierarch/", env!("CARGO_PKG_VERSION"));
 
-/// Returns the endpoints to try for an image, in order: the mirrors, then the image's host with each matching
-/// credential.
-pub(crate) fn endpoints(reference: &Reference, options: &RegistryOptions) -> Vec<Endpoint> {
-    let mut endpoints: Vec<Endpoint> = options
+/// Returns the endpoints to try for an image, in order. Each address appears once per credential that is meant for that
+/// address. A push skips the mirrors and rewrites of `registries.yaml`.
+pub(crate) fn endpoints(reference: &Reference, options: &RegistryOptions, purpose: Purpose) -> Vec<Endpoint> {
+    let mut endpoints: Vec<_> = options
         .mirrors
         .iter()
-        .map(|mirror| mirror_endpoint(mirror, options))
+        .map(|mirror| master_endpoint(mirror, reference, options))
         .collect();
     if options.mirrors_only {
         return endpoints;
     }
-    let mut auths = options.keychain.lookup(reference);
-    if auths.is_empty() {
-        auths.push(Auth::Anonymous);
+    let (host, keychain) = (reference.host(), &options.keychain);
+    let (mut addresses, mut has_default) = keychain.registries.mirrors(reference);
+    if purpose == Purpose::Push {
+        addresses.retain(|(address, _)| address.is_of(host) && address.path == "/v2");
+        addresses
+            .iter_mut()
+            .for_each(|(_, path)| reference.path().clone_into(path));
+        has_default = addresses.is_empty();
     }
-    let host = reference.host();
     let insecure = options.insecure_hosts.iter().any(|insecure| insecure == host);
-    let schemes: &[bool] = match (insecure, is_loopback(host)) {
-        (true, _) => &[false],
-        (false, true) => &[true, false],
-        (false, false) => &[true],
-    };
-    for https in schemes {
-        for auth in &auths {
-            endpoints.push(Endpoint {
-                https: *https,
-                mirror: None,
-                auth: auth.clone(),
-                only_ca_pem: None,
-                extra_ca_pem: options.extra_ca_pem.clone(),
-                label: host.to_owned(),
-            });
+    for (https, is_allowed) in [(true, !insecure), (false, insecure || is_loopback(host))] {
+        let default = (Address::new(https, host), reference.path().to_owned());
+        if has_default && is_allowed && !addresses.contains(&default) {
+            addresses.push(default);
+        }
+    }
+    for (address, repository) in addresses {
+        let project = address
+            .path
+            .strip_prefix("/v2/")
+            .map(|path| format!("{path}/"))
+            .unwrap_or_default();
+        let mut auths = keychain.lookup_at(&[&address.host, address.short_host()], &(project + &repository));
+        let configured = keychain.registries.auth(&address).filter(|auth| !auths.contains(auth));
+        auths.extend(configured.cloned());
+        let helper = keychain
+            .helper(&address.host)
+            .map(|name| (name.clone(), !auths.is_empty()));
+        let anonymous = Endpoint {
+            role: if address.is_of(host) {
+                Role::Origin
+            } else {
+                Role::Mirror
+            },
+            label: address.host.clone(),
+            tls: keychain.registries.tls(&address),
+            address,
+            repository,
+            auth: Auth::Anonymous,
+            helper: None,
+            only_ca_pem: None,
+            extra_ca_pem: options.extra_ca_pem.clone(),
+        };
+        endpoints.extend(auths.iter().cloned().map(|auth| Endpoint {
+            auth,
+            ..anonymous.clone()
+        }));
+        if auths.is_empty() || helper.is_some() {
+            endpoints.push(Endpoint { helper, ..anonymous });
         }
     }
     endpoints
 }
 
-fn mirror_endpoint(mirror: &Mirror, options: &RegistryOptions) -> Endpoint {
+fn master_endpoint(mirror: &Mirror, reference: &Reference, options: &RegistryOptions) -> Endpoint {
     let (https, authority) = match mirror.url.strip_prefix("http://") {
         Some(authority) => (false, authority),
         None => (true, mirror.url.strip_prefix("https://").unwrap_or(&mirror.url)),
     };
-    let authority = authority.trim_end_matches('/').to_owned();
+    let authority = authority.trim_end_matches('/');
     Endpoint {
-        https,
-        label: authority.clone(),
-        mirror: Some(authority),
+        role: Role::Master,
+        address: Address::new(https, authority),
+        repository: reference.path().to_owned(),
+        label: authority.to_owned(),
         auth: mirror.auth.clone(),
+        helper: None,
+        tls: Ok(Tls::default()),
         only_ca_pem: mirror.ca_pem.clone(),
         extra_ca_pem: options.extra_ca_pem.clone(),
     }
@@ -143,21 +196,37 @@ impl Endpoint {
     /// Fails if a CA certificate is invalid or the system has no CA certificates.
     pub(crate) async fn connect(&self, reference: &Reference, purpose: Purpose) -> Result<Remote, ConnectError> {
         install_crypto();
-        let (only_ca_pem, extra_ca_pem) = (self.only_ca_pem.clone(), self.extra_ca_pem.clone());
-        // Mirrors are the masters on the local network, which a proxy cannot reach.
-        let proxies = if self.mirror.is_some() {
+        let tls = self.tls.clone().map_err(ConnectError::Settings)?;
+        let auth = match &self.helper {
+            None => self.auth.clone(),
+            Some((name, is_optional)) => match crate::credential_helper::get(name, &self.address.host).await {
+                None if *is_optional => return Err(ConnectError::NoMoreCredentials),
+                auth => auth.unwrap_or_default(),
+            },
+        };
+        let (only_ca_pem, mut extra_ca_pem) = (self.only_ca_pem.clone(), self.extra_ca_pem.clone());
+        extra_ca_pem.extend(tls.ca_pem);
+        // The masters are on the local network, which a proxy cannot reach.
+        let proxies = if self.role == Role::Master {
             Proxies::default()
         } else {
             Proxies::from_environment()
         };
-        let https = self.https;
+        let needs_roots = self.address.https && !tls.skips_verification;
         let build = move || {
             let verifier = verifier(only_ca_pem.as_ref(), &extra_ca_pem)?;
-            if https && verifier.root_count() == 0 {
+            if needs_roots && verifier.root_count() == 0 {
                 return Err(ConnectError::LoadCaCertificates);
             }
+            let mut config = match tls.skips_verification {
+                true => trierarch_tls::http_client_config(Arc::new(AnyServer)),
+                false => trierarch_tls::http_client_config(Arc::new(verifier)),
+            };
+            if let Some(key) = tls.client {
+                config.client_auth_cert_resolver = Arc::new(rustls::sign::SingleCertAndKey::from(key));
+            }
             let mut builder = reqwest::Client::builder()
-                .tls_backend_preconfigured(trierarch_tls::http_client_config(std::sync::Arc::new(verifier)))
+                .tls_backend_preconfigured(config)
                 .connect_timeout(CONNECT_TIMEOUT)
                 .user_agent(USER_AGENT);
             builder = builder.proxy(reqwest::Proxy::custom(move |url| proxies.for_url(url)));
@@ -169,22 +238,22 @@ impl Endpoint {
         };
         Ok(Remote::new(
             build_on_blocking_thread(build).await?,
-            self.https,
+            self.address.url(),
             self.image(reference),
-            self.auth.clone(),
+            auth,
             purpose,
         ))
     }
 
     /// Returns the reference to use in requests to this endpoint.
     fn image(&self, reference: &Reference) -> distribution::Reference {
-        let (host, path) = (reference.host().to_owned(), reference.path().to_owned());
+        let (host, path) = (reference.host().to_owned(), self.repository.clone());
         let mut image = match (reference.digest(), reference.tag()) {
             (Some(digest), _) => distribution::Reference::with_digest(host, path, digest.to_string()),
             (None, tag) => distribution::Reference::with_tag(host, path, tag.unwrap_or(crate::DEFAULT_TAG).to_owned()),
         };
-        if let Some(mirror) = &self.mirror {
-            image.set_mirror_registry(mirror.clone());
+        if self.role != Role::Origin {
+            image.set_mirror_registry(self.address.host.clone());
         }
         image
     }
@@ -254,17 +323,6 @@ pub(crate) fn backoff(attempt: u32) -> Duration {
     Duration::from_millis(500) * 2_u32.pow(attempt.saturating_sub(1).min(4))
 }
 
-fn is_loopback(host: &str) -> bool {
-    let name = host
-        .strip_prefix('[')
-        .and_then(|rest| rest.split(']').next())
-        .unwrap_or_else(|| host.split(':').next().unwrap_or(host));
-    name == "localhost"
-        || name
-            .parse::<std::net::IpAddr>()
-            .is_ok_and(|address| address.is_loopback())
-}
-
 /// Installs the process-wide crypto provider that rustls needs, unless the program has already installed one.
 pub(crate) fn install_crypto() {
     static ONCE: Once = Once::new();
@@ -281,12 +339,12 @@ mod tests {
     use super::*;
 
     fn labels(image: &str, options: &RegistryOptions) -> Vec<String> {
-        endpoints(&Reference::parse(image).unwrap(), options)
+        endpoints(&Reference::parse(image).unwrap(), options, Purpose::Pull)
             .iter()
             .map(|endpoint| {
                 format!(
                     "{}{} {:?}",
-                    if endpoint.https { "https://" } else { "http://" },
+                    if endpoint.address.https { "https://" } else { "http://" },
                     endpoint.label,
                     endpoint.auth
                 )

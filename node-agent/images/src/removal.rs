@@ -74,6 +74,7 @@ impl Store {
     }
 
     fn remove_names(&self, text: &str, force: bool) -> Result<Option<Removed>, StoreError> {
+        self.release_archives()?;
         let names_lock = self.lock_names()?;
         let Some(image) = self.find(text)? else { return Ok(None) };
         let single_tag = tag_if_not_the_only_one(&image, text);

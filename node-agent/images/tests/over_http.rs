@@ -3,6 +3,7 @@
 
 #[path = "../examples/registry/server.rs"]
 mod server;
+mod sources;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -11,7 +11,9 @@ use trierarch_images::{Image, Progress, PullError, Reference, RegistryOptions, S
 use super::arrivals::{Arrivals, Seen};
 use super::download::Download;
 use super::pull_token::PullToken;
+use super::sources::Sources;
 use crate::clock;
+use crate::config::AgentConfig;
 use crate::events::Recorder;
 use crate::pod::backoff::{Backoff, KUBELET};
 use crate::pod::observed::Waiting;
@@ -30,6 +32,7 @@ pub struct ImageManager {
     backoff: Mutex<Backoff<String>>,
     pull_locks: Mutex<HashMap<String, Arc<PullLock>>>,
     arrivals: Arc<Arrivals>,
+    sources: Option<Sources>,
 }
 
 /// What the pods that pull one image share.
@@ -59,7 +62,14 @@ impl ImageManager {
             events,
             backoff: Mutex::new(Backoff::new(KUBELET)),
             pull_locks: Mutex::default(),
+            sources: None,
         }
+    }
+
+    /// Adds the node's `registries.yaml`, and starts to load its import folder.
+    pub(crate) fn with_sources(mut self, config: &AgentConfig) -> Self {
+        self.sources = Some(Sources::start(config, self.store.clone(), self.events.clone()));
+        self
     }
 
     pub fn store(&self) -> &Store {
@@ -129,6 +139,9 @@ impl ImageManager {
             }
         };
         let policy = container.image_pull_policy.as_deref().unwrap_or("IfNotPresent");
+        if let Some(sources) = &self.sources {
+            sources.imported().await;
+        }
         let present = self.find_local(&reference, &name).await;
         if let (Some(image), true) = (&present, policy != "Always") {
             self.events.pod(
@@ -162,6 +175,12 @@ impl ImageManager {
         );
         let started = clock::instant_now();
         let mut options = self.token.authenticated(&self.registries).await;
+        if let Some(sources) = self.sources.clone() {
+            match task::spawn_blocking(move || sources.registries()).await {
+                Ok(registries) => options.keychain.use_registries(registries.unwrap_or_default()),
+                Err(_panic) => options.mirrors_only = true,
+            }
+        }
         for secret in secrets {
             let data = secret
                 .data
@@ -255,7 +274,7 @@ fn describe_failure(error: &PullError, reference: &Reference, options: &Registry
     let (text, host) = (trierarch_images::chain(error), reference.host());
     if !matches!(error, PullError::Denied { .. }) || options.mirrors_only {
         text
-    } else if options.keychain.lookup(reference).is_empty() {
+    } else if !options.keychain.has_credentials(reference) {
         format!("{text} (no credentials for {host} were sent)")
     } else {
         format!("{text} ({host} rejected the credentials)")

@@ -5,3 +5,4 @@ mod download;
 pub mod manager;
 pub mod pull_token;
 pub(crate) mod removal;
+mod sources;

@@ -66,12 +66,13 @@ pub fn login(args: &Args) -> anyhow::Result<()> {
     let (host, password) = (args.registry.host(), read_password(args.password_stdin)?);
     let encoded_credentials = base64::engine::general_purpose::STANDARD.encode(format!("{}:{password}", args.username));
     crate::invocation::block_on(async {
-        Ok(trierarch_images::check_login(
+        Ok(trierarch_images::check_login_with(
             &host,
             Auth::Basic {
                 username: args.username.clone(),
                 password,
             },
+            crate::registries::settings(),
         )
         .await?)
     })?;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
+use super::resolve::Candidates;
 use super::{Pull, PullError, blocking};
 use crate::digest::Digest;
 use crate::download::PartialDownloads;
@@ -40,7 +41,7 @@ pub async fn fetch_content(
         lease,
         partial_downloads: PartialDownloads::default(),
     };
-    let (source, _, bytes) = pull.resolve(options).await?;
+    let (source, _, bytes) = pull.resolve(&mut Candidates::new(&reference, options)).await?;
     pull.store_manifest(digest, bytes).await?;
     let mut seen = HashSet::from([digest.clone()]);
     let mut pending = vec![digest.clone()];

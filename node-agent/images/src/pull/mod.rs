@@ -1,6 +1,7 @@
 //! Pulling an image from a registry.
 
 mod content;
+mod resolve;
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -10,17 +11,18 @@ use futures::{TryStreamExt, stream};
 use oci_spec::image::{ImageIndex, ImageManifest};
 
 pub use self::content::fetch_content;
-use crate::digest::{Algorithm, Digest};
+use self::resolve::Candidates;
+use crate::digest::Digest;
 use crate::download::{Download, DownloadError, PartialDownloads};
 use crate::error::{StoreError, chain};
-use crate::fetch::{self, Purpose, Remote};
+use crate::fetch::{self, Remote};
 use crate::image::{Image, descriptor_digest, is_index, media_type_of};
 use crate::lease::Lease;
 use crate::platform::Platform;
 use crate::progress::{Event, Progress};
 use crate::reference::Reference;
 use crate::registry::mark_fresh;
-use crate::remote::{Failure, RegistryOptions, backoff, classify, endpoints};
+use crate::remote::{Failure, RegistryOptions, backoff, classify};
 use crate::store::Store;
 use crate::{CONFIG_BYTES_MAX, LAYERS_MAX, clock};
 
@@ -124,7 +126,27 @@ struct Pull<'a> {
 
 impl Pull<'_> {
     async fn run(self, options: &RegistryOptions) -> Result<Image, PullError> {
-        let (source, target, bytes) = self.resolve(options).await?;
+        let mut candidates = Candidates::new(self.reference, options);
+        loop {
+            let (source, target, bytes) = self.resolve(&mut candidates).await?;
+            match self.copy_from(source, target, bytes).await {
+                // A mirror may have only a part of the image, or respond with a web page.
+                Err(
+                    error @ (PullError::Copy { .. }
+                    | PullError::Store {
+                        source: StoreError::Invalid { .. } | StoreError::Corrupt { .. },
+                        ..
+                    }),
+                ) if candidates.has_fallback() => {
+                    tracing::warn!(error = chain(&error), "Could not use a mirror");
+                    candidates.record_failure(&chain(&error));
+                }
+                outcome => return outcome,
+            }
+        }
+    }
+
+    async fn copy_from(&self, source: Remote, target: Digest, bytes: Vec<u8>) -> Result<Image, PullError> {
         let (manifest, documents) = self.manifest_for_platform(&source, &target, bytes).await?;
         self.fetch_blobs(&source, &manifest).await?;
         // Store the manifests last. A manifest protects the blobs that it refers to, and the blobs of an abandoned pull
@@ -157,53 +179,6 @@ impl Pull<'_> {
             names: vec![self.reference.to_string()],
         });
         Ok(image)
-    }
-
-    /// Resolves the name at the first registry that has it. Returns that registry's client, and the digest and bytes of
-    /// the manifest or index.
-    async fn resolve(&self, options: &RegistryOptions) -> Result<(Remote, Digest, Vec<u8>), PullError> {
-        let name = self.reference.to_string();
-        let mut last_error = PullError::NotFound { name: name.clone() };
-        for endpoint in endpoints(self.reference, options) {
-            self.progress.report(Event::Resolving {
-                source: endpoint.label.clone(),
-            });
-            let source = match endpoint.connect(self.reference, Purpose::Pull).await {
-                Ok(source) => source,
-                Err(error) => {
-                    last_error = PullError::Resolve {
-                        name: name.clone(),
-                        reason: chain(&error),
-                    };
-                    continue;
-                }
-            };
-            match self.fetch_manifest(&source, None).await {
-                Ok(bytes) => {
-                    return Ok((
-                        source,
-                        Algorithm::for_expected(self.reference.digest()).digest(&bytes),
-                        bytes,
-                    ));
-                }
-                Err(error) => {
-                    let reason = chain(&error);
-                    tracing::debug!(image = %self.reference, source = endpoint.label, error = reason, "A registry did not resolve an image");
-                    last_error = match classify(&error) {
-                        Failure::NotFound => PullError::NotFound { name: name.clone() },
-                        Failure::Denied => PullError::Denied {
-                            name: name.clone(),
-                            reason,
-                        },
-                        _ => PullError::Resolve {
-                            name: name.clone(),
-                            reason,
-                        },
-                    };
-                }
-            }
-        }
-        Err(last_error)
     }
 
     /// Fetches the manifest or index with `digest`, or the one that the reference points to. Retries transient
