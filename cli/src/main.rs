@@ -152,7 +152,7 @@ enum CliCommand {
     Agent(commands::machine::agent::Args),
     /// Print the commands with which additional masters and nodes join the cluster
     JoinToken(commands::machine::join_token::Args),
-    /// Add other machines to the cluster over SSH
+    /// Add or upgrade the machines of the cluster over SSH
     Machines(commands::machine::machines::Args),
     /// Remove this machine from its cluster and delete its cluster data
     Leave(commands::machine::leave::Args),
@@ -162,6 +162,8 @@ enum CliCommand {
     Support(commands::cluster::support::Args),
     /// Give people kubeconfigs that expire, list them and revoke them
     User(commands::cluster::user::Args),
+    /// Print a KUBEBUILDER_ASSETS directory with which controller-runtime's envtest runs Trierarch
+    Envtest(commands::envtest::Args),
     /// Write the manual pages
     #[command(hide = true)]
     Man { directory: std::path::PathBuf },
@@ -177,6 +179,7 @@ enum CliCommand {
     #[command(hide = true)]
     NodeInit(commands::internal::node_init::Args),
     #[command(hide = true)]
+    #[command(mut_arg("join", |join| join.required(false)))]
     NodeShutdown(commands::machine::agent::Args),
     #[command(hide = true)]
     NodeIngress { directory: std::path::PathBuf },
@@ -227,6 +230,9 @@ fn main() -> ExitCode {
         let _installed = trierarch_tls::provider().install_default();
         return trierarch_kubectl::main(words);
     }
+    if let Some(code) = commands::envtest::run_as_asset(&words) {
+        return code;
+    }
     let cli = match parse() {
         Ok(cli) => cli,
         // clap's usual exit code 2 could be mistaken for the exit code of the container's program
@@ -237,6 +243,7 @@ fn main() -> ExitCode {
         Err(error) => error.exit(),
     };
     log::start(cli.verb.default_log());
+    machine::config_file::log();
     // sets the crypto provider for all TLS in this process; it fails only if one is already installed
     let _installed = trierarch_tls::provider().install_default();
     match run(cli.verb) {
@@ -256,7 +263,7 @@ fn main() -> ExitCode {
 fn parse() -> Result<Cli, clap::Error> {
     let parse = || {
         let mut program = help::grouped(Cli::command());
-        let mut matches = program.try_get_matches_from_mut(std::env::args_os())?;
+        let mut matches = machine::config_file::matches(&mut program, std::env::args_os().collect())?;
         Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut program))
     };
     match std::thread::Builder::new().stack_size(8 << 20).spawn(parse) {
@@ -346,6 +353,7 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::Support(args) => commands::cluster::support::run(&args),
         CliCommand::Login(args) => commands::image::login::login(&args),
         CliCommand::Logout(registry) => commands::image::login::logout(&registry),
+        CliCommand::Envtest(args) => commands::envtest::run(&args),
         CliCommand::Demo(args) => commands::cluster::demo::run(&args),
         CliCommand::Man { directory } => Ok(clap_mangen::generate_to(Cli::command(), directory)?),
         CliCommand::Completion { shell } => {

@@ -52,8 +52,14 @@ pub struct AgentConfig {
     /// The node's ephemeral storage capacity. Defaults to the size of the file system that holds `data_dir`.
     pub ephemeral_storage_bytes: Option<i64>,
     pub pods_max: i64,
+    /// Reserved resources and eviction thresholds.
+    pub reserves: crate::node::reserves::Reserves,
     /// Options for pulling images: mirrors (the masters), credentials and TLS trust.
     pub registries: trierarch_images::RegistryOptions,
+    /// The node's `registries.yaml`.
+    pub registries_file: Option<Arc<trierarch_images::RegistriesFile>>,
+    /// The directory with image archives to load at the start. Defaults to `import` in `data_dir`.
+    pub image_import_dir: Option<PathBuf>,
     /// How often the Lease is renewed.
     pub heartbeat: Duration,
     /// Additional labels of the Node, set on registration.
@@ -70,6 +76,18 @@ pub struct AgentConfig {
     pub system_log_dir: Option<PathBuf>,
     /// Whether the Ingress proxy logs each request to `ingress-log/access.log` in `data_dir`.
     pub has_ingress_access_log: bool,
+    pub host_firewall: HostFirewall,
+}
+
+/// What the agent does with the firewall rules of other programs.
+#[derive(Clone, Copy, Debug)]
+pub enum HostFirewall {
+    /// Nothing, because the node has a network namespace of its own.
+    Ignore,
+    /// It lets the cluster's traffic through.
+    Open,
+    /// It removes the rules that an earlier agent added.
+    Close,
 }
 
 impl AgentConfig {
@@ -102,7 +120,10 @@ impl AgentConfig {
             memory_bytes: None,
             ephemeral_storage_bytes: None,
             pods_max: 110,
+            reserves: Default::default(),
             registries: trierarch_images::RegistryOptions::default(),
+            registries_file: None,
+            image_import_dir: None,
             heartbeat: Duration::from_secs(1),
             labels: BTreeMap::new(),
             taints: Vec::new(),
@@ -111,6 +132,7 @@ impl AgentConfig {
             pod_manifest_path: None,
             system_log_dir: None,
             has_ingress_access_log: false,
+            host_firewall: HostFirewall::Ignore,
         }
     }
 

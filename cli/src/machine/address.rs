@@ -59,6 +59,7 @@ pub fn restart_on_change(
     match change_receiver.try_recv() {
         Ok(()) => Err(Command::new(program)
             .args(super::options::for_next_start())
+            .env(super::config_file::RESTARTED_VARIABLE, "1")
             .exec()
             .into()),
         Err(_address_unchanged) => Ok(()),

@@ -9,7 +9,7 @@ use serde_json::Value;
 use trierarch_client::JoinToken;
 use trierarch_controlplane::identity::pki::write_private;
 
-use super::{Instance, Role, options};
+use super::{Instance, Role, config_file, options};
 
 const CONFIG_DIR: &str = "/etc/trierarch";
 /// The path of the packaged executable. The package installs the systemd units itself.
@@ -78,9 +78,14 @@ pub fn install(instance: &Instance, token: Option<&JoinToken>) -> anyhow::Result
     let role = instance.role;
     let is_new = !settings_file(role, "env").exists();
     let mut options = service_options(options::for_next_start().into_iter().skip(1));
-    options.push(format!("--token-file={}", settings_file(role, "token").display()));
+    // The unit reads the configuration file at each start, but ignores `init` in it.
+    options.extend(config_file::has_set("init").then(|| "--init".to_owned()));
+    let saves_token = !config_file::has_set("token") && !config_file::has_set("token-file");
+    if saves_token {
+        options.push(format!("--token-file={}", settings_file(role, "token").display()));
+    }
     write(&settings_file(role, "env"), &environment(&options)?)?;
-    if let Some(token) = token {
+    if let Some(token) = token.filter(|_| saves_token) {
         write(&settings_file(role, "token"), &format!("{token}\n"))?;
     }
     install_unit_file(role)?;
@@ -145,6 +150,14 @@ pub fn log(role: Role, selection: &[&str]) -> anyhow::Result<String> {
     )
 }
 
+/// Returns the unit as the package installs it.
+pub fn unit_text(role: Role) -> &'static str {
+    match role {
+        Role::Server => include_str!("../../package/trierarch-server.service"),
+        Role::Agent => include_str!("../../package/trierarch-agent.service"),
+    }
+}
+
 fn install_unit_file(role: Role) -> anyhow::Result<()> {
     let program = std::env::current_exe()?;
     let path = generated_unit_path(role);
@@ -152,11 +165,7 @@ fn install_unit_file(role: Role) -> anyhow::Result<()> {
     {
         return Ok(());
     }
-    let text = match role {
-        Role::Server => include_str!("../../package/trierarch-server.service"),
-        Role::Agent => include_str!("../../package/trierarch-agent.service"),
-    };
-    let text = text.replace(
+    let text = unit_text(role).replace(
         PACKAGED_EXECUTABLE,
         &quote_argument(&program.to_string_lossy())?.replace('%', "%%"),
     );

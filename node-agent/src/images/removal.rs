@@ -9,6 +9,7 @@ use trierarch_images::to_remove::{DiskUse, Policy};
 
 use crate::clock;
 use crate::context::NodeContext;
+use crate::node::reserves::Reserves;
 use crate::task;
 
 /// How often the free space is read.
@@ -23,20 +24,21 @@ pub(crate) async fn remove_unused_images(context: Arc<NodeContext>) {
     loop {
         tokio::time::sleep(PERIOD).await;
         let store = context.images.store().clone();
-        if let Err(error) = task::spawn_blocking(move || reclaim_space(&store)).await {
+        let reserves = context.config.reserves.clone();
+        if let Err(error) = task::spawn_blocking(move || reclaim_space(&store, &reserves)).await {
             tracing::warn!(%error, "Could not remove unused images");
         }
     }
 }
 
-fn reclaim_space(store: &Store) {
+fn reclaim_space(store: &Store, reserves: &Reserves) {
     let Ok(fs_stats) = statvfs(store.root()) else { return };
     let bytes = |blocks: u64| blocks.saturating_mul(fs_stats.fragment_size());
     let disk = DiskUse {
         capacity_bytes: bytes(fs_stats.blocks()),
         available_bytes: bytes(fs_stats.blocks_available()),
     };
-    match store.reclaim_space(disk, &Policy::default(), clock::system_now()) {
+    match store.reclaim_space(reserves.disk_for_images(disk), &Policy::default(), clock::system_now()) {
         Ok(names) => names
             .iter()
             .for_each(|image| tracing::info!(image, "Removed an unused image to free disk space")),

@@ -2,10 +2,13 @@
 
 pub mod bootstrap;
 pub mod credentials;
+pub(crate) mod host;
 mod huge_pages;
 pub mod lease;
 pub(crate) mod masters;
 pub(crate) mod name;
 pub(crate) mod pings;
+pub(crate) mod pods_cgroup;
+pub mod reserves;
 pub(crate) mod runtime_handlers;
 pub mod status;

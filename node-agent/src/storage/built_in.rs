@@ -73,7 +73,7 @@ pub(super) async fn open(
         }
         if is_new_user
             && shares_file_system(&task_context.config.data_dir, &path)
-            && has_disk_pressure(&task_context.config.data_dir)
+            && has_disk_pressure(&task_context.config)
         {
             admit_under_pressure(&task_context, &task_pod, &task_volume, &path)?;
         }
@@ -250,7 +250,7 @@ fn measure_one(context: &StorageContext, volume: &Value, directory: &Path) -> Me
     let claim = ["namespace", "name"].map(|field| str_field(&volume["spec"]["claimRef"], field).to_owned());
     context
         .volume_usage
-        .measure(&context.config.data_dir, directory, claim, claimed_bytes(volume))
+        .measure(&context.config, directory, claim, claimed_bytes(volume))
 }
 
 fn measure(context: &StorageContext, local_volumes: &[(Arc<Value>, PathBuf)]) {

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use parking_lot::Mutex;
 use trierarch_runtime::trees;
 
-use crate::node::status::{health, read_memory_and_disk};
+use crate::config::AgentConfig;
+use crate::node::status::{is_low_on_disk, read_memory_and_disk};
 
 /// The usage of volumes, by the namespace and name of the claim.
 pub(crate) type Usage = BTreeMap<[String; 2], ClaimUsage>;
@@ -65,14 +66,14 @@ impl VolumeUsage {
     /// Measures a volume. The first measurement is the baseline.
     pub(super) fn measure(
         &self,
-        data_dir: &Path,
+        config: &AgentConfig,
         directory: &Path,
         claim: [String; 2],
         claimed_bytes: u64,
     ) -> Measurement {
         let used_bytes = trees::used_bytes(directory);
         // The disk is read second, so that a baseline never includes the writes that caused the pressure.
-        let has_pressure = has_disk_pressure(data_dir);
+        let has_pressure = has_disk_pressure(config);
         let mut all = self.0.lock();
         let baseline_bytes = all
             .get(directory)
@@ -89,16 +90,16 @@ impl VolumeUsage {
     }
 
     /// Measures the volumes on the node's own file system again. Volumes on another one cannot fill it.
-    pub(crate) fn measure_on_disk(&self, data_dir: &Path) -> BTreeMap<PathBuf, Measurement> {
+    pub(crate) fn measure_on_disk(&self, config: &AgentConfig) -> BTreeMap<PathBuf, Measurement> {
         let known = self.0.lock().clone();
         let on_disk = known
             .into_iter()
-            .filter(|(directory, _)| shares_file_system(data_dir, directory));
+            .filter(|(directory, _)| shares_file_system(&config.data_dir, directory));
         on_disk
             .map(|(directory, old)| {
                 (
                     directory.clone(),
-                    self.measure(data_dir, &directory, old.claim, old.claimed_bytes),
+                    self.measure(config, &directory, old.claim, old.claimed_bytes),
                 )
             })
             .collect()
@@ -116,8 +117,8 @@ impl VolumeUsage {
     }
 }
 
-pub(crate) fn has_disk_pressure(data_dir: &Path) -> bool {
-    health(&read_memory_and_disk(data_dir), true).disk_pressure
+pub(crate) fn has_disk_pressure(config: &AgentConfig) -> bool {
+    is_low_on_disk(&config.reserves, &read_memory_and_disk(&config.data_dir))
 }
 
 pub(super) fn shares_file_system(data_dir: &Path, directory: &Path) -> bool {

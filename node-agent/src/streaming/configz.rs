@@ -6,6 +6,7 @@ use crate::config::AgentConfig;
 
 /// Returns the content of `/configz`. It contains no credentials.
 pub(super) fn document(config: &AgentConfig) -> Value {
+    let disk_bytes = crate::node::host::read_memory_and_disk(&config.data_dir).disk_bytes;
     json!({"kubeletconfig": {
         "apiVersion": "kubelet.config.k8s.io/v1beta1",
         "kind": "KubeletConfiguration",
@@ -25,6 +26,11 @@ pub(super) fn document(config: &AgentConfig) -> Value {
         "resolvConf": config.resolv_conf.to_string_lossy(),
         "podLogsDir": config.data_dir.join("logs").to_string_lossy(),
         "maxPods": config.pods_max,
+        "systemReserved": config.reserves.system,
+        "kubeReserved": config.reserves.kube,
+        "enforceNodeAllocatable": ["pods"],
+        "evictionHard": config.reserves.thresholds(disk_bytes),
+        "mergeDefaultEvictionSettings": true,
         "registerNode": true,
         "registerWithTaints": config.taints,
         "providerID": config.provider_id.as_deref().unwrap_or_default(),

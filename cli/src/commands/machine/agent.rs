@@ -6,10 +6,11 @@ use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use trierarch_agent::AgentConfig;
+use trierarch_agent::config::HostFirewall;
 use trierarch_agent::node::bootstrap::{Identity, Join};
 use trierarch_client::JoinToken;
 use trierarch_client::token::Admits;
-use trierarch_images::{Auth, Mirror};
+use trierarch_images::{Auth, Mirror, RegistriesFile};
 
 use crate::machine::{self, Instance, Networks, Role, address, service};
 
@@ -19,6 +20,8 @@ const PORTS: [u16; 2] = [10250, 53];
 /// Arguments of `agent`.
 #[derive(clap::Args, Debug)]
 pub struct Args {
+    #[command(flatten)]
+    pub file: machine::config_file::ConfigOption,
     /// Name of this node [default: the host name]
     #[arg(long)]
     pub name: Option<String>,
@@ -31,6 +34,15 @@ pub struct Args {
     /// Directory for images [default: images in the data directory]
     #[arg(long)]
     pub images_dir: Option<PathBuf>,
+    /// Directory with image archives to load at the start and keep [default: import in the data directory]
+    #[arg(long)]
+    pub image_import_dir: Option<PathBuf>,
+    /// File with mirrors, credentials and TLS settings for registries, in the format of k3s
+    #[arg(long, env = crate::registries::FILE_VARIABLE, default_value = RegistriesFile::DEFAULT_PATH)]
+    pub private_registry: PathBuf,
+    /// Never fall back to a registry itself if it has mirrors in the registries file
+    #[arg(long)]
+    pub disable_default_registry_endpoint: bool,
     /// Address of a master to join; the node discovers the other masters (repeatable)
     #[arg(long, required = true, value_parser = address::master_url)]
     pub join: Vec<String>,
@@ -61,12 +73,17 @@ pub struct Args {
     /// Log each request to an Ingress in ingress-log/access.log in the data directory
     #[arg(long, env = "TRIERARCH_INGRESS_ACCESS_LOG", value_parser = clap::builder::FalseyValueParser::new())]
     pub ingress_access_log: bool,
+    /// Add no rules to the firewall of Docker, ufw or firewalld, and remove those added earlier
+    #[arg(long, env = "TRIERARCH_NO_FIREWALL_RULES", value_parser = clap::builder::FalseyValueParser::new())]
+    pub no_firewall_rules: bool,
     /// CPU capacity of the node, in millicores [default: the host's CPUs]
     #[arg(long)]
     pub cpu_millis: Option<u64>,
     /// Memory capacity of the node, in bytes [default: the host's memory]
     #[arg(long)]
     pub memory_bytes: Option<u64>,
+    #[command(flatten)]
+    pub node: machine::node_options::NodeOptions,
 }
 
 /// Returns the join token from `text`, or else from `file`. Returns `None` if neither is given or the file does not
@@ -136,12 +153,17 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         ..instance.join_settings()
     };
     check_token(&join)?;
+    args.node
+        .check(&instance.data_dir, args.cpu_millis, args.memory_bytes)?;
     let images_dir = args.images_dir.unwrap_or_else(|| args.data_dir.join("images"));
     if args.service {
         crate::cluster::check::check_nftables()?;
         crate::commands::cluster::health::warn(&instance);
         let mut paths: Vec<&Path> = vec![&args.data_dir, &images_dir, &args.resolv_conf];
         paths.extend(args.pod_manifest_path.as_deref());
+        paths.extend(args.file.config.as_deref());
+        paths.extend(args.image_import_dir.as_deref());
+        paths.push(&args.private_registry);
         service::check(Role::Agent, &paths)?;
         service::install(&instance, join.token.as_ref())?;
         println!(
@@ -180,12 +202,21 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         config.cluster_dns = args.networks.dns_address();
         (config.cluster_cidr, config.service_cidr) = (args.networks.pod_cidr, args.networks.service_cidr);
         config.cluster_domain = args.networks.cluster_domain;
+        args.node.apply(&mut config);
         config.images_dir = images_dir;
+        config.image_import_dir = args.image_import_dir;
+        let registries = RegistriesFile::new(args.private_registry, args.disable_default_registry_endpoint);
+        config.registries_file = Some(Arc::new(registries));
         config.data_dir = args.data_dir;
         config.cgroup_parent = args.cgroup_parent;
         config.resolv_conf = args.resolv_conf;
         config.pod_manifest_path = args.pod_manifest_path;
         config.has_ingress_access_log = args.ingress_access_log;
+        config.host_firewall = match (args.supervised, args.no_firewall_rules) {
+            (true, _) => HostFirewall::Ignore,
+            (false, true) => HostFirewall::Close,
+            (false, false) => HostFirewall::Open,
+        };
         config.system_log_dir = (!args.supervised).then(|| PathBuf::from("/var/log"));
         config.cpu_millis = args.cpu_millis.and_then(|millis| i64::try_from(millis).ok());
         config.memory_bytes = args.memory_bytes.and_then(|bytes| i64::try_from(bytes).ok());

@@ -28,6 +28,8 @@ Examples:
 
 A master does not run pods. To run pods on the same machine, also start trierarch agent.")]
 pub struct Args {
+    #[command(flatten)]
+    pub file: machine::config_file::ConfigOption,
     /// Name of this master [default: the host name]
     #[arg(long)]
     pub name: Option<String>,
@@ -175,6 +177,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         }
         paths.extend(args.encryption.encryption_provider_config.as_deref());
         paths.extend(args.audit.files());
+        paths.extend(args.file.config.as_deref());
         service::check(Role::Server, &paths)?;
         args.backups.restore(&args.data_dir, token.clone())?;
         service::install(&instance, token.as_ref())?;

@@ -5,12 +5,16 @@
 
 use std::collections::BTreeMap;
 
-use trierarch_images::to_remove::DiskUse;
-
 use super::eviction::{PodUse, Shortage, eviction_failure, to_evict};
-use crate::node::status::DISK_PRESSURE_PERCENT;
 use crate::pod::observed::PodFailure;
 use crate::storage::usage::Measurement;
+
+/// The free space of the node's disk, and how much of it the node wants to keep.
+#[derive(Clone, Copy)]
+pub(crate) struct NodeDisk {
+    pub(crate) available_bytes: u64,
+    pub(crate) threshold_bytes: u64,
+}
 
 /// A volume of the default class on the node's disk.
 pub(crate) struct Claim {
@@ -21,17 +25,13 @@ pub(crate) struct Claim {
 
 /// Growth and usage up to this amount are too small to evict a pod for: a twentieth of the space that the node wants to
 /// keep free.
-fn tolerance_bytes(disk: DiskUse) -> u64 {
-    target_free_bytes(disk) / 20
-}
-
-fn target_free_bytes(disk: DiskUse) -> u64 {
-    disk.with_capped_capacity().capacity_bytes * DISK_PRESSURE_PERCENT / 100
+fn tolerance_bytes(disk: NodeDisk) -> u64 {
+    disk.threshold_bytes / 20
 }
 
 /// Returns the pods of the claims that grow beyond their size, largest growth first, until the growth of the rest is
 /// within the tolerance.
-pub(crate) fn writers_to_evict(disk: DiskUse, claims: &[Claim]) -> Vec<(String, PodFailure)> {
+pub(crate) fn writers_to_evict(disk: NodeDisk, claims: &[Claim]) -> Vec<(String, PodFailure)> {
     let mut growing: Vec<&Claim> = claims.iter().filter(|claim| !claim.writers.is_empty()).collect();
     growing.sort_by_key(|claim| std::cmp::Reverse(claim.measurement.growth_bytes()));
     let mut growth: u64 = growing.iter().map(|claim| claim.measurement.growth_bytes()).sum();
@@ -60,14 +60,14 @@ pub(crate) fn writers_to_evict(disk: DiskUse, claims: &[Claim]) -> Vec<(String, 
 /// Returns the pod to evict for its ephemeral storage, if an eviction helps. `baselines` has each pod's usage when the
 /// pressure began, by uid.
 pub(crate) fn pod_to_evict(
-    disk: DiskUse,
+    disk: NodeDisk,
     claims: &[Claim],
     pods: &[PodUse<'_>],
     baselines: &BTreeMap<String, i64>,
 ) -> Option<(String, PodFailure)> {
     let (tolerance, shortfall) = (
         tolerance_bytes(disk),
-        target_free_bytes(disk).saturating_sub(disk.available_bytes),
+        disk.threshold_bytes.saturating_sub(disk.available_bytes),
     );
     let excess: u64 = claims.iter().map(|claim| claim.measurement.excess_bytes()).sum();
     let bytes = |used: &PodUse<'_>| u64::try_from(used.disk_bytes).unwrap_or(0);
@@ -105,9 +105,9 @@ mod tests {
     use super::*;
 
     /// A disk of 1000 MiB: the node wants 100 MiB free, and tolerates 5 MiB.
-    fn disk(free_mib: u64) -> DiskUse {
-        DiskUse {
-            capacity_bytes: 1000 << 20,
+    fn disk(free_mib: u64) -> NodeDisk {
+        NodeDisk {
+            threshold_bytes: 100 << 20,
             available_bytes: free_mib << 20,
         }
     }

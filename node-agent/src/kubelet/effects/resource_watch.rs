@@ -10,17 +10,16 @@ use actix::Recipient;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::Instant;
 use trierarch_client::Reflector;
-use trierarch_images::to_remove::DiskUse as NodeDisk;
 use trierarch_runtime::spec::Resources;
 use trierarch_runtime::{ContainerStatus, SandboxState, trees};
 
 use super::reclaim::reclaim;
 use crate::kubelet::context::Context;
-use crate::kubelet::decide::disk_pressure::{self, Claim};
+use crate::kubelet::decide::disk_pressure::{self, Claim, NodeDisk};
 use crate::kubelet::decide::eviction::{PodUse, Shortage, to_evict};
 use crate::kubelet::messages::EvictPod;
 use crate::kubelet::spec::resources;
-use crate::node::status::{Machine, health, read_memory_and_disk};
+use crate::node::status::{Machine, is_low_on_disk, node_health, read_memory_and_disk};
 use crate::pod::observed::PodFailure;
 use crate::pod::{quantity, runs};
 use crate::storage::usage::has_disk_pressure;
@@ -217,7 +216,7 @@ fn find_evictions<'a>(
     objects: impl Iterator<Item = &'a Arc<Pod>> + Clone,
     baselines: &mut Baselines,
 ) -> Vec<(String, PodFailure)> {
-    if has_disk_pressure(&context.config.data_dir) {
+    if has_disk_pressure(&context.config) {
         let containers = context.runtime.list_containers();
         objects
             .clone()
@@ -228,7 +227,7 @@ fn find_evictions<'a>(
         read_memory_and_disk(&context.config.data_dir),
         active_pods(context, objects),
     );
-    let health = health(&machine, true);
+    let health = node_health(context, &machine, true);
     if !health.disk_pressure {
         *baselines = None;
     }
@@ -244,10 +243,10 @@ fn find_evictions<'a>(
                 .map(|used| (used.pod.metadata.uid.clone().unwrap_or_default(), used.disk_bytes))
                 .collect()
         });
-        found.extend(disk_pressure::writers_to_evict(node_disk(&machine), &claims));
+        found.extend(disk_pressure::writers_to_evict(node_disk(context, &machine), &claims));
         if found.is_empty() {
             found.extend(disk_pressure::pod_to_evict(
-                node_disk(&machine),
+                node_disk(context, &machine),
                 &claims,
                 &uses,
                 baselines,
@@ -266,18 +265,22 @@ fn find_claim_evictions<'a>(
         return Vec::new();
     }
     let machine = read_memory_and_disk(&context.config.data_dir);
-    if !health(&machine, true).disk_pressure {
+    if !is_low_on_disk(&context.config.reserves, &machine) {
         return Vec::new();
     }
     disk_pressure::writers_to_evict(
-        node_disk(&machine),
+        node_disk(context, &machine),
         &measure_claims(context, &active_pods(context, objects)),
     )
 }
 
-fn node_disk(machine: &Machine) -> NodeDisk {
+fn node_disk(context: &Context, machine: &Machine) -> NodeDisk {
     NodeDisk {
-        capacity_bytes: machine.disk_bytes.unsigned_abs(),
+        threshold_bytes: context
+            .config
+            .reserves
+            .disk_threshold(machine.disk_bytes)
+            .unsigned_abs(),
         available_bytes: machine.disk_free_bytes.unsigned_abs(),
     }
 }
@@ -292,7 +295,7 @@ fn measure_claims(context: &Context, pods: &[Arc<Pod>]) -> Vec<Claim> {
     let measured = context
         .storage
         .volume_usage
-        .measure_on_disk(&context.config.data_dir)
+        .measure_on_disk(&context.config)
         .into_values();
     measured
         .map(|measurement| {
