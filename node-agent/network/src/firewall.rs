@@ -19,15 +19,15 @@ use crate::nft::{self, NftError};
 pub use crate::deprecated::firewall::*;
 
 /// The delay after a change notification, because other programs change their rules in several steps.
-const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
+pub(crate) const DEBOUNCE_DELAY: Duration = Duration::from_secs(1);
 /// The interval between checks. Legacy iptables sends no change notifications.
-const POLL_INTERVAL: Duration = Duration::from_secs(30);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_secs(30);
 /// The netlink multicast group for nftables changes: `NFNLGRP_NFTABLES` from linux/netfilter/nfnetlink.h.
-const NFTABLES_CHANGES: u32 = 7;
+pub(crate) const NFTABLES_CHANGES: u32 = 7;
 
 /// The firewalld client, and the option for the zone that accepts all traffic.
-const FIREWALLD: &str = "firewall-cmd";
-const TRUSTED_ZONE_OPTION: &str = "--zone=trusted";
+pub(crate) const FIREWALLD: &str = "firewall-cmd";
+pub(crate) const TRUSTED_ZONE_OPTION: &str = "--zone=trusted";
 
 /// An error from reading or changing the host's firewall.
 #[derive(Debug, thiserror::Error)]
@@ -289,7 +289,7 @@ fn iptables_program_for(chain: &str) -> Option<&'static str> {
 }
 
 /// Returns whether legacy iptables has a filter table in this namespace. `nft` does not show those rules.
-fn has_legacy_iptables() -> bool {
+pub(crate) fn has_legacy_iptables() -> bool {
     std::fs::read_to_string(Path::new("/proc/thread-self/net/ip_tables_names"))
         .is_ok_and(|names| names.lines().any(|name| name == "filter"))
 }

@@ -25,6 +25,7 @@ pub mod floating;
 pub mod hold;
 pub mod ingress_peer;
 pub mod ipam;
+pub mod node_firewall;
 pub mod plan;
 mod pod_rules;
 pub mod policy;

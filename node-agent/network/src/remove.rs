@@ -22,6 +22,7 @@ pub fn node(cluster_cidr: Cidr, cluster_dns: Ipv4Addr) -> Result<(), PodNetworkE
     ]
     .into_iter()
     .try_for_each(nft::remove_table)
+    .and_then(|()| crate::node_firewall::close(cluster_cidr))
     .map_err(PodNetworkError::Rules)
 }
 

@@ -2,6 +2,7 @@
 //! it.
 #![allow(clippy::unwrap_used, reason = "a panic fails the test")]
 
+mod firewalled_node;
 mod world;
 
 use std::net::Ipv4Addr;

@@ -55,7 +55,7 @@ pub(crate) async fn watch_masters(client: Client, slices: Reflector<EndpointSlic
     }
 }
 
-fn addresses(slice: &EndpointSlice) -> Vec<String> {
+pub(crate) fn addresses(slice: &EndpointSlice) -> Vec<String> {
     let Some(port) = slice
         .ports
         .iter()

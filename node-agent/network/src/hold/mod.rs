@@ -18,8 +18,8 @@ use tokio::io::Interest;
 use tokio::net::UdpSocket;
 
 pub use self::packet::Packet;
-pub(crate) use self::table::TABLE;
 pub use self::table::Table;
+pub(crate) use self::table::{RELEASED_MARK, TABLE};
 use crate::netlink::{Netlink, attributes, split};
 use crate::services::rules::Target;
 

@@ -10,7 +10,7 @@ use crate::services::rules::Target;
 pub(crate) const TABLE: &str = "trierarch-hold";
 pub(super) const GROUP: u16 = 6443;
 /// The mark of a released packet, which is not held a second time.
-pub(super) const RELEASED_MARK: u32 = 0x2000;
+pub(crate) const RELEASED_MARK: u32 = 0x2000;
 
 /// The Service of each address, as `NAMESPACE/NAME`.
 #[derive(Clone, Debug, Default, PartialEq)]
