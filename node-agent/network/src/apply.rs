@@ -27,9 +27,11 @@ const NODE_MAC: [u8; 6] = [0xee; 6];
 /// The VXLAN device used to reach nodes that are not on the same link as this node.
 pub(crate) const TUNNEL: &str = "tri-vxlan";
 const TUNNEL_ID: u32 = 84;
-const TUNNEL_PORT: u16 = 8472;
+pub(crate) const TUNNEL_PORT: u16 = 8472;
 /// Outer Ethernet, IP, UDP and VXLAN headers.
 const TUNNEL_OVERHEAD_BYTES: u32 = 50;
+/// The number of unchanged peers whose tunnel entries one update writes again, in case another program removed them.
+const REFRESHED_PEERS_MAX: usize = 250;
 
 /// The configuration of a node's pod network.
 #[derive(Debug, Clone)]
@@ -124,6 +126,8 @@ struct Node {
     record: Record,
     host_ports: BTreeMap<String, Vec<HostPort>>,
     peers: Vec<Peer>,
+    /// The index of the first peer that the next update refreshes.
+    next_refreshed: usize,
     /// The node's address with its prefix length, and the link that has it. `None` if no link has the address.
     uplink: Option<(Cidr, Link)>,
     /// The rules that are currently loaded in the kernel.
@@ -220,6 +224,15 @@ impl PodNetwork {
         self.with_node_blocking(move |node| node.set_peers(peers)).await
     }
 
+    /// Loads the rules for masquerading and host ports again, in case another program has removed them.
+    ///
+    /// # Errors
+    /// Returns an error if `nft` fails.
+    pub async fn reload_rules(&self) -> Result<(), PodNetworkError> {
+        self.with_node_blocking(|node| nft::load(&node.rules.text()).map_err(PodNetworkError::Rules))
+            .await
+    }
+
     /// Returns whether [`PodNetwork::set_peers`] may have something to repair since the previous call of this method.
     /// The tunnel's tables are not watched, so this is always true while a peer is tunnelled.
     pub fn may_have_lost_routes(&self) -> bool {
@@ -286,6 +299,7 @@ impl Node {
             record,
             host_ports,
             peers: Vec::new(),
+            next_refreshed: 0,
             uplink,
             rules,
         };
@@ -537,8 +551,17 @@ impl Node {
     }
 
     fn sync_peer_routes(&mut self, peers: &[Peer]) -> Result<(), NetlinkError> {
-        let mut wanted = Vec::new();
-        for peer in peers {
+        let is_tunnelled = peers.iter().any(|peer| self.route_kind(peer) == RouteKind::Tunnel);
+        let tunnel_link = if is_tunnelled { self.set_up_tunnel()? } else { 0 };
+        let (mut present, mut wanted) = (self.links.our_routes()?, Vec::new());
+        present.sort();
+        let first = if self.next_refreshed < peers.len() {
+            self.next_refreshed
+        } else {
+            0
+        };
+        self.next_refreshed = first + REFRESHED_PEERS_MAX;
+        for (index, peer) in peers.iter().enumerate() {
             match (self.route_kind(peer), &self.uplink) {
                 (RouteKind::Direct, Some((address, link))) => wanted.push(Route {
                     destination: peer.pod_cidr.masked(),
@@ -547,18 +570,37 @@ impl Node {
                     onlink: false,
                     source: Some(address.address()),
                 }),
-                _ => wanted.push(self.tunnel_to(peer)?),
+                _ => {
+                    let (mac, gateway) = (plan::tunnel_mac(peer.node_ip), plan::tunnel_address(peer.pod_cidr));
+                    let route = Route {
+                        destination: peer.pod_cidr.masked(),
+                        gateway: Some(gateway),
+                        link: tunnel_link,
+                        onlink: true,
+                        source: Some(plan::tunnel_address(self.config.pod_cidr)),
+                    };
+                    if (first..self.next_refreshed).contains(&index)
+                        || self.peers.binary_search(peer).is_err()
+                        || present.binary_search(&route).is_err()
+                    {
+                        self.links.set_forwarding(tunnel_link, mac, peer.node_ip)?;
+                        self.links.set_neighbour(tunnel_link, gateway, mac)?;
+                    }
+                    wanted.push(route);
+                }
             }
         }
         let tunnel = self.links.find(TUNNEL)?;
         let removed_peers = self
             .peers
             .iter()
-            .filter(|old| !peers.contains(old) && self.route_kind(old) == RouteKind::Tunnel);
+            .filter(|old| peers.binary_search(old).is_err() && self.route_kind(old) == RouteKind::Tunnel);
         for peer in removed_peers.cloned().collect::<Vec<_>>() {
             if let Some(tunnel) = &tunnel {
-                self.links
-                    .delete_forwarding(tunnel.index, plan::tunnel_mac(peer.node_ip), peer.node_ip)?;
+                if !peers.iter().any(|other| other.node_ip == peer.node_ip) {
+                    self.links
+                        .delete_forwarding(tunnel.index, plan::tunnel_mac(peer.node_ip), peer.node_ip)?;
+                }
                 // Another node may have taken over the pod CIDR, and with it the neighbour entry.
                 if !peers.iter().any(|other| other.pod_cidr == peer.pod_cidr) {
                     self.links
@@ -566,7 +608,7 @@ impl Node {
                 }
             }
         }
-        let (to_delete, to_add) = plan::route_changes(&self.links.our_routes()?, &wanted, self.config.cluster_cidr);
+        let (to_delete, to_add) = plan::route_changes(&present, &wanted, self.config.cluster_cidr);
         for route in to_delete {
             self.links.delete_route(&route)?;
         }
@@ -576,8 +618,8 @@ impl Node {
         Ok(())
     }
 
-    /// Sets up the tunnel and its entries for `peer`, and returns the route through it.
-    fn tunnel_to(&mut self, peer: &Peer) -> Result<Route, NetlinkError> {
+    /// Sets up the tunnel and returns the index of its link.
+    fn set_up_tunnel(&mut self) -> Result<u32, NetlinkError> {
         let local_tunnel_address = plan::tunnel_address(self.config.pod_cidr);
         if let Some(stale_tunnel) = self
             .links
@@ -601,16 +643,7 @@ impl Node {
         self.links
             .add_address(link, Cidr::host(local_tunnel_address), AddressScope::Universe)?;
         self.links.set_up(link)?;
-        let (mac, gateway) = (plan::tunnel_mac(peer.node_ip), plan::tunnel_address(peer.pod_cidr));
-        self.links.set_forwarding(link, mac, peer.node_ip)?;
-        self.links.set_neighbour(link, gateway, mac)?;
-        Ok(Route {
-            destination: peer.pod_cidr.masked(),
-            gateway: Some(gateway),
-            link,
-            onlink: true,
-            source: Some(local_tunnel_address),
-        })
+        Ok(link)
     }
 
     fn remove_all(&mut self) -> Result<(), PodNetworkError> {
@@ -664,12 +697,13 @@ impl Node {
         }
     }
 
-    /// Replaces the whole table in one transaction if the rules have changed. The table is small because host ports are
-    /// rare.
+    /// Updates the table in one transaction. A change of host ports, which are rare, replaces it.
     fn update_rules(&mut self) -> Result<(), PodNetworkError> {
         let wanted = self.wanted_rules();
         if wanted != self.rules {
-            nft::load(&wanted.text()).map_err(PodNetworkError::Rules)?;
+            if wanted.host_ports != self.rules.host_ports || nft::load(&wanted.node_changes(&self.rules)).is_err() {
+                nft::load(&wanted.text()).map_err(PodNetworkError::Rules)?;
+            }
             self.rules = wanted;
         }
         Ok(())

@@ -105,8 +105,10 @@ pub(crate) fn route_changes(present: &[Route], wanted: &[Route], cluster: Cidr) 
     let gateway_routes = present
         .iter()
         .filter(|route| route.gateway.is_some() && leads_to_pods(route));
+    let destinations = BTreeSet::from_iter(wanted.iter().map(|route| route.destination));
+    let present = BTreeSet::from_iter(present);
     let to_delete = gateway_routes
-        .filter(|route| !wanted.iter().any(|w| w.destination == route.destination))
+        .filter(|route| !destinations.contains(&route.destination))
         .cloned()
         .collect();
     let to_add = wanted

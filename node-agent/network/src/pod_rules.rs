@@ -3,7 +3,7 @@
 //!
 //! They have their own table, so replacing the Service rules never affects them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
@@ -26,6 +26,24 @@ pub(crate) struct PodRules {
 }
 
 impl PodRules {
+    /// Returns the `nft` script that changes the nodes in the table of `old` to these.
+    pub(crate) fn node_changes(&self, old: &PodRules) -> String {
+        let mut text = String::new();
+        for (set, lists) in [
+            ("direct", [&old.direct_nodes, &self.direct_nodes]),
+            ("nodes", [&old.node_sources, &self.node_sources]),
+        ] {
+            let [old, new] = lists.map(BTreeSet::from_iter);
+            for (verb, addresses) in [("delete", old.difference(&new)), ("add", new.difference(&old))] {
+                let list = Vec::from_iter(addresses.map(ToString::to_string)).join(", ");
+                if !list.is_empty() {
+                    let _ = writeln!(text, "{verb} element ip {TABLE} {set} {{ {list} }}");
+                }
+            }
+        }
+        text
+    }
+
     /// Returns the `nft` script that replaces the whole table in one transaction.
     pub(crate) fn text(&self) -> String {
         let (pods, cluster) = (self.pod_cidr.masked(), self.cluster_cidr.masked());

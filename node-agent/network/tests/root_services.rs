@@ -187,6 +187,32 @@ fn many_endpoints_share_the_work() {
 }
 
 #[test]
+fn a_large_table_shares_its_maps_and_takes_large_updates() {
+    let world = World::new();
+    let (node, (a, _), (b, b_ip)) = (&world.one, world.one.pod("a"), world.one.pod("b"));
+    apply(node, service(Protocol::Tcp, vec![]));
+    for (ports, count) in [([7001, 7002], 600), ([7003, 7004], 600), ([7005, 7006], 1)] {
+        for port in ports {
+            b.serve(&port.to_string(), port);
+        }
+        let updates = (0..count).map(|number| {
+            let mut service = service(Protocol::Tcp, ports.map(|port| Endpoint::ready(b_ip, port)).into());
+            (service.ports[0].port, service.ports[0].node_port) = (1000 + number, None);
+            (ServiceKey::new("many", number.to_string()), Some(Arc::new(service)))
+        });
+        let applied = node.space.block_on(node.services.update(updates.collect())).unwrap();
+        assert_eq!(applied.replaced, ports[0] == 7001);
+        let answers = format!("{:?}", tally((0..40).map(|_| a.tcp(VIRTUAL, 999 + count))));
+        assert!(
+            ports.iter().all(|port| answers.contains(&port.to_string())),
+            "{answers}"
+        );
+    }
+    let listed = node.space.look("nft", &["list", "table", "ip", "trierarch"]);
+    assert!(listed.contains("map @endpoints-") && listed.contains(" . 7005") && !listed.contains(" . 7001"));
+}
+
+#[test]
 fn session_affinity_keeps_a_client_on_its_endpoint() {
     let world = World::new();
     let ((a, _), (b, b_ip), (c, c_ip)) = (world.one.pod("a"), world.one.pod("b"), world.two.pod("c"));

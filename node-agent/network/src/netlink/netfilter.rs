@@ -1,5 +1,8 @@
 //! Requests to the netfilter subsystems: nf_tables batches and the conntrack table.
 
+use nix::sys::socket::setsockopt;
+use nix::sys::socket::sockopt::SndBufForce;
+
 use super::{Netlink, NetlinkError, attributes, split};
 
 const SUBSYSTEM_CONNTRACK: u8 = 1;
@@ -71,6 +74,10 @@ impl Netlink {
             u16::from(SUBSYSTEM_NFTABLES),
             &[],
         );
+        // A batch is one datagram, and must fit the send buffer. If that cannot be enlarged, sending reports the error.
+        if batch.len() > 64 << 10 {
+            let _ = setsockopt(&self.socket, SndBufForce, &batch.len());
+        }
         self.send(&batch)?;
         self.read_batch_result(what, begin, last)
     }

@@ -5,8 +5,10 @@
 //! [`tracer`] simulates a packet's path through the rules, for tests and diagnostics.
 
 pub mod diff;
+pub mod ledger;
 pub mod nft;
 pub mod rules;
+mod shared_maps;
 pub mod snapshot;
 pub mod text;
 pub mod tracer;

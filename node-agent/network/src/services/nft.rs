@@ -1,5 +1,4 @@
 //! Loads the Service rules into the kernel.
-
 //!
 //! `nft` loads the whole table once, and again if the kernel's table is not as expected. Every other update is one
 //! nfnetlink transaction with only the differences. Connections survive both, because their address translations are
@@ -11,7 +10,9 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 
 use super::diff::{self, diff};
+use super::ledger::{Ledger, Updates};
 use super::rules::{RuleSet, rules};
+use super::shared_maps::{self, SharedMaps};
 use super::{text, wire};
 use crate::netlink::{Netlink, NetlinkError};
 use crate::nft::{self, NftError};
@@ -61,8 +62,12 @@ pub struct ServiceRules {
 struct KernelTable {
     config: ServiceRulesConfig,
     socket: Option<Netlink>,
-    /// The rules in the kernel, or `None` if they are unknown.
-    loaded_rules: Option<RuleSet>,
+    ledger: Ledger,
+    /// Whether the kernel is known to have the rules of `ledger`.
+    is_loaded: bool,
+    /// Whether the table had enough Services for shared maps when it was last replaced.
+    was_large: bool,
+    maps: Option<SharedMaps>,
 }
 
 impl ServiceRules {
@@ -72,7 +77,10 @@ impl ServiceRules {
             kernel: Arc::new(Mutex::new(KernelTable {
                 config,
                 socket: None,
-                loaded_rules: None,
+                ledger: Ledger::default(),
+                is_loaded: false,
+                was_large: false,
+                maps: None,
             })),
         }
     }
@@ -84,12 +92,27 @@ impl ServiceRules {
     /// unchanged, or if stale conntrack entries cannot be deleted.
     pub async fn apply(&self, snapshot: &ServiceSnapshot) -> Result<Applied, ServiceRulesError> {
         let (kernel, snapshot) = (Arc::clone(&self.kernel), snapshot.clone());
-        tokio::task::spawn_blocking(move || kernel.lock().apply(&snapshot)).await?
+        tokio::task::spawn_blocking(move || {
+            let mut kernel = kernel.lock();
+            let updates = kernel.ledger.updates_to(&snapshot);
+            kernel.update(updates)
+        })
+        .await?
+    }
+
+    /// Changes some Services and keeps the others.
+    ///
+    /// # Errors
+    /// Returns the errors of [`ServiceRules::apply`]. The next call then applies these updates too.
+    pub async fn update(&self, updates: Updates) -> Result<Applied, ServiceRulesError> {
+        let kernel = Arc::clone(&self.kernel);
+        tokio::task::spawn_blocking(move || kernel.lock().update(updates)).await?
     }
 
     /// Returns the rules in the kernel, for the tracer. Returns `None` before the first [`ServiceRules::apply`].
     pub fn present(&self) -> Option<RuleSet> {
-        self.kernel.lock().loaded_rules.clone()
+        let kernel = self.kernel.lock();
+        kernel.is_loaded.then(|| rules(&kernel.ledger.snapshot, &kernel.config))
     }
 
     /// Removes the rules.
@@ -99,7 +122,7 @@ impl ServiceRules {
     pub async fn remove(&self) -> Result<(), ServiceRulesError> {
         let kernel = Arc::clone(&self.kernel);
         tokio::task::spawn_blocking(move || {
-            kernel.lock().loaded_rules = None;
+            kernel.lock().is_loaded = false;
             nft::remove_table(text::TABLE).map_err(ServiceRulesError::Load)
         })
         .await?
@@ -113,27 +136,23 @@ impl std::fmt::Debug for ServiceRules {
 }
 
 impl KernelTable {
-    fn apply(&mut self, snapshot: &ServiceSnapshot) -> Result<Applied, ServiceRulesError> {
-        let wanted = rules(snapshot, &self.config);
-        let old = self.loaded_rules.take();
-        let applied = match &old {
-            Some(present) => self.apply_diff(present, &wanted),
-            None => self.replace(&wanted),
-        };
-        let applied = match applied {
-            Ok(applied) => applied,
-            Err(e) => {
-                // The kernel's table is either unknown or unchanged. A full reload next time is correct in both cases.
-                self.loaded_rules = None;
-                return Err(e);
-            }
-        };
-        let old = old.unwrap_or_default();
-        if diff::udp_targets_changed(&old, &wanted) {
+    fn update(&mut self, updates: Updates) -> Result<Applied, ServiceRulesError> {
+        // After an error, the kernel's table is unknown or unchanged. A full reload is correct in both cases.
+        let applied = if std::mem::take(&mut self.is_loaded) {
+            let (old, wanted) = self.ledger.update(updates, &self.config);
+            let applied = self.apply_diff(&old, &wanted)?;
             self.delete_stale_flows(&old, &wanted)?;
-        }
-        self.loaded_rules = Some(wanted);
+            applied
+        } else {
+            self.ledger.record(updates);
+            self.replace()?
+        };
+        self.is_loaded = true;
         Ok(applied)
+    }
+
+    fn is_large(&self) -> bool {
+        self.ledger.snapshot.services.len() >= shared_maps::SERVICES_MIN
     }
 
     fn apply_diff(&mut self, present: &RuleSet, wanted: &RuleSet) -> Result<Applied, ServiceRulesError> {
@@ -141,30 +160,48 @@ impl KernelTable {
         if changes.is_empty() {
             return Ok(Applied::default());
         }
-        match self
-            .socket()?
-            .transact("update the Service rules", &wire::messages(&changes))
-        {
+        if (self.is_large() && !self.was_large) || self.maps.as_ref().is_some_and(SharedMaps::is_exhausted) {
+            return self.replace();
+        }
+        let messages = wire::messages(&changes, self.maps.as_mut());
+        match self.socket()?.transact("update the Service rules", &messages) {
             Ok(()) => Ok(Applied {
                 changes: changes.len(),
                 replaced: false,
             }),
             Err(error) => {
                 tracing::warn!(%error, cause = std::error::Error::source(&error).map(ToString::to_string), "Incremental update of the Service rules failed; replacing the whole table");
-                self.replace(wanted)
+                // The socket may be full of unread errors.
+                self.socket = None;
+                self.replace()
             }
         }
     }
 
-    fn replace(&mut self, wanted: &RuleSet) -> Result<Applied, ServiceRulesError> {
-        nft::load(&text::table(wanted, &self.config)).map_err(ServiceRulesError::Load)?;
+    fn replace(&mut self) -> Result<Applied, ServiceRulesError> {
+        let wanted = rules(&self.ledger.snapshot, &self.config);
+        self.was_large = self.is_large();
+        self.maps = self.was_large.then(SharedMaps::default);
+        let mut loaded = nft::load(&text::table_with_maps(&wanted, &self.config, self.maps.as_mut()));
+        // An old `nft` cannot declare the type of the shared maps.
+        if let Err(error) = &loaded
+            && self.maps.take().is_some()
+        {
+            tracing::warn!(%error, "Could not load the Service rules with shared maps");
+            loaded = nft::load(&text::table(&wanted, &self.config));
+        }
+        loaded.map_err(ServiceRulesError::Load)?;
+        self.delete_stale_flows(&RuleSet::default(), &wanted)?;
         Ok(Applied {
-            changes: diff(&RuleSet::default(), wanted).len(),
+            changes: diff(&RuleSet::default(), &wanted).len(),
             replaced: true,
         })
     }
 
     fn delete_stale_flows(&mut self, old: &RuleSet, wanted: &RuleSet) -> Result<(), ServiceRulesError> {
+        if !diff::udp_targets_changed(old, wanted) {
+            return Ok(());
+        }
         let node_ips = self.config.node_ips.clone();
         let socket = self.socket()?;
         let flows = socket.udp_flows().map_err(ServiceRulesError::Change)?;

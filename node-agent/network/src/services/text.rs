@@ -6,6 +6,7 @@ use std::net::Ipv4Addr;
 
 use super::nft::ServiceRulesConfig;
 use super::rules::{Refusal, Rule, RuleSet, Target};
+use super::shared_maps::{SharedMaps, Slot, map_name};
 use super::snapshot::Protocol;
 
 /// The table's name.
@@ -15,18 +16,47 @@ pub(crate) const MASQUERADE_MARK: u32 = 0x4000;
 
 /// Returns the `nft` script that replaces the whole table.
 pub fn table(rules: &RuleSet, node: &ServiceRulesConfig) -> String {
+    table_with_maps(rules, node, None)
+}
+
+/// Returns the script of [`table`], with the endpoints in shared maps if there are `maps`.
+pub(super) fn table_with_maps(rules: &RuleSet, node: &ServiceRulesConfig, mut maps: Option<&mut SharedMaps>) -> String {
+    let (mut chains, mut elements) = (String::new(), vec![String::new(); if maps.is_some() { 256 } else { 0 }]);
     let mut text = format!("add table ip {TABLE}\ndelete table ip {TABLE}\ntable ip {TABLE} {{\n");
     write_sets(&mut text, rules, node);
     write_base_chains(&mut text, node);
     // A chain must exist before a rule or element refers to it, but `nft` parses the whole block first, so the order
     // does not matter.
     for (name, chain) in &rules.chains {
-        let _ = writeln!(text, "\tchain {name} {{");
+        let _ = writeln!(chains, "\tchain {name} {{");
         for rule in chain {
-            let _ = writeln!(text, "\t\t{}", rule_text(rule));
+            let line = match (rule, &mut maps) {
+                (Rule::Spread(protocol, backends), Some(maps)) if backends.len() > 1 => {
+                    let Slot { map, keys } = maps.assign(name, backends.len());
+                    let (protocol, count, start) = (protocol.name(), keys.len(), keys.start);
+                    for (key, (ip, port)) in keys.zip(backends) {
+                        let _ = write!(elements[usize::from(map)], "{key} : {ip} . {port}, ");
+                    }
+                    let map = map_name(map);
+                    format!("meta l4proto {protocol} dnat ip to numgen random mod {count} offset {start} map @{map}")
+                }
+                _ => rule_text(rule),
+            };
+            let _ = writeln!(chains, "\t\t{line}");
         }
-        let _ = writeln!(text, "\t}}");
+        chains.push_str("\t}\n");
     }
+    for (name, elements) in (0..=u8::MAX).map(map_name).zip(elements) {
+        let _ = writeln!(
+            text,
+            "\tmap {name} {{\n\t\ttypeof numgen random mod 2 : ip daddr . th dport"
+        );
+        if let Some(elements) = elements.strip_suffix(", ") {
+            let _ = writeln!(text, "\t\telements = {{ {elements} }}");
+        }
+        text.push_str("\t}\n");
+    }
+    text.push_str(&chains);
     text.push_str("}\n");
     text
 }

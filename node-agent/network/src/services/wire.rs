@@ -3,9 +3,11 @@
 //! Spec: Linux `include/uapi/linux/netfilter/nf_tables.h`. Numbers are big-endian, except those held in a register.
 
 use std::net::Ipv4Addr;
+use std::ops::Range;
 
 use super::diff::{Change, Element};
 use super::rules::{Backend, Refusal, Rule};
+use super::shared_maps::{SharedMaps, map_name};
 use super::snapshot::Protocol;
 use super::text::{MASQUERADE_MARK, TABLE};
 use crate::Cidr;
@@ -53,24 +55,30 @@ pub(crate) struct Message {
 }
 
 /// Returns the messages of a transaction, in order.
-pub(crate) fn messages(changes: &[Change]) -> Vec<Message> {
+pub(crate) fn messages(changes: &[Change], mut maps: Option<&mut SharedMaps>) -> Vec<Message> {
+    let retired = maps.as_mut().map(|maps| std::mem::take(&mut maps.retired));
     let mut encoder = Encoder {
         messages: Vec::new(),
         anonymous_set_count: 0,
+        maps,
     };
+    for slot in retired.into_iter().flatten() {
+        encoder.map_elements(DELETE_ELEMENT, &map_name(slot.map), None, slot.keys, &[]);
+    }
     for change in changes {
         encoder.encode_change(change);
     }
     encoder.messages
 }
 
-struct Encoder {
+struct Encoder<'a> {
+    maps: Option<&'a mut SharedMaps>,
     messages: Vec<Message>,
     /// The number of anonymous sets so far. Each needs an ID that is unique within the transaction.
     anonymous_set_count: u32,
 }
 
-impl Encoder {
+impl Encoder<'_> {
     fn push(&mut self, kind: u8, flags: u16, write: impl FnOnce(&mut Writer)) {
         let mut writer = Writer::default();
         writer.text(1, TABLE);
@@ -99,6 +107,9 @@ impl Encoder {
             Change::AddChain { name } => self.push(NEW_CHAIN, NLM_F_CREATE, |w| w.text(3, name)),
             Change::RemoveChain { name } => self.push(DELETE_CHAIN, 0, |w| w.text(3, name)),
             Change::SetRules { chain, rules } => {
+                if let Some(maps) = &mut self.maps {
+                    maps.retire(chain);
+                }
                 // Deleting without a rule handle flushes the chain.
                 self.push(DELETE_RULE, 0, |w| w.text(2, chain));
                 for rule in rules {
@@ -184,8 +195,16 @@ impl Encoder {
                             .iter()
                             .map(|backend| MapValue::Backend(*backend))
                             .collect::<Vec<_>>();
-                        let (name, id) = self.anonymous_map(&elements);
-                        expressions.random_index(many.len());
+                        let (name, id, first_key) = if let Some(maps) = &mut self.maps {
+                            let slot = maps.assign(chain, many.len());
+                            let name = map_name(slot.map);
+                            self.map_elements(NEW_ELEMENT, &name, None, slot.keys.clone(), &elements);
+                            (name, None, slot.keys.start)
+                        } else {
+                            let (name, id) = self.anonymous_map(&elements);
+                            (name, Some(id), 0)
+                        };
+                        expressions.random_index(first_key, many.len());
                         expressions.lookup_map(&name, id, REGISTER);
                     }
                 }
@@ -196,8 +215,8 @@ impl Encoder {
                 many => {
                     let elements = many.iter().map(|chain| MapValue::Goto(chain)).collect::<Vec<_>>();
                     let (name, id) = self.anonymous_map(&elements);
-                    expressions.random_index(many.len());
-                    expressions.lookup_map(&name, id, VERDICT);
+                    expressions.random_index(0, many.len());
+                    expressions.lookup_map(&name, Some(id), VERDICT);
                 }
             },
             Rule::Drop => expressions.verdict(DROP, None),
@@ -234,16 +253,25 @@ impl Encoder {
             // Tells `nft list` that the key is an integer in host byte order.
             w.bytes(13, &[0, 4, 1, 0, 0, 0]);
         });
+        self.map_elements(NEW_ELEMENT, &name, Some(id), 0..count, values);
+        (name, id)
+    }
+
+    /// Adds or deletes consecutive keys of a map. A deletion has no `values`.
+    fn map_elements(&mut self, kind: u8, name: &str, id: Option<u32>, mut keys: Range<u32>, values: &[MapValue<'_>]) {
+        let mut values = values.iter();
         // An attribute's length field has 16 bits, so a large map needs several messages.
-        for (chunk, values) in values.chunks(ELEMENTS_PER_MESSAGE).enumerate() {
-            self.push(NEW_ELEMENT, NLM_F_CREATE, |w| {
-                w.text(2, &name);
-                w.be32(4, id);
+        while !keys.is_empty() {
+            self.push(kind, if kind == NEW_ELEMENT { NLM_F_CREATE } else { 0 }, |w| {
+                w.text(2, name);
+                if let Some(id) = id {
+                    w.be32(4, id);
+                }
                 w.nested(3, |w| {
-                    for (n, value) in values.iter().enumerate() {
-                        let key = u32::try_from(chunk * ELEMENTS_PER_MESSAGE + n).expect("counted above");
+                    for key in keys.by_ref().take(ELEMENTS_PER_MESSAGE) {
                         w.nested(1, |w| {
                             w.nested(1, |w| w.bytes(1, &key.to_ne_bytes()));
+                            let Some(value) = values.next() else { return };
                             w.nested(2, |w| match value {
                                 MapValue::Backend((ip, port)) => w.bytes(1, &backend_data(*ip, *port)),
                                 MapValue::Goto(chain) => verdict_data(w, GOTO, Some(chain)),
@@ -253,7 +281,6 @@ impl Encoder {
                 });
             });
         }
-        (name, id)
     }
 }
 
@@ -338,7 +365,7 @@ impl Expressions {
         });
     }
 
-    fn random_index(&mut self, count: usize) {
+    fn random_index(&mut self, first: u32, count: usize) {
         self.add("numgen", |w| {
             w.be32(1, REGISTER);
             w.be32(
@@ -346,15 +373,18 @@ impl Expressions {
                 u32::try_from(count).expect("a Service has fewer endpoints than 2^32"),
             );
             w.be32(3, 1);
+            w.be32(4, first);
         });
     }
 
-    fn lookup_map(&mut self, name: &str, id: u32, destination_register: u32) {
+    fn lookup_map(&mut self, name: &str, id: Option<u32>, destination_register: u32) {
         self.add("lookup", |w| {
             w.text(1, name);
             w.be32(2, REGISTER);
             w.be32(3, destination_register);
-            w.be32(4, id);
+            if let Some(id) = id {
+                w.be32(4, id);
+            }
         });
     }
 

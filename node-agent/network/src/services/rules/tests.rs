@@ -6,6 +6,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::services::diff::{Change, Element, diff, stale, udp_targets_changed};
+use crate::services::ledger::Ledger;
 use crate::services::text;
 use crate::services::tracer::{Packet, TraceContext, Verdict, trace};
 
@@ -487,6 +488,19 @@ pub(crate) fn any_snapshot() -> impl Strategy<Value = ServiceSnapshot> {
 }
 
 proptest! {
+    #[test]
+    fn updates_of_services_that_share_addresses_equal_the_rules_from_scratch(
+        steps in proptest::collection::vec((0u8..5, proptest::option::of((0u8..3).prop_flat_map(any_service))), 12),
+    ) {
+        let (mut ledger, mut kernel) = (Ledger::default(), Kernel::default());
+        for (name, service) in steps {
+            let update = (ServiceKey::new("ns", name.to_string()), service.map(Arc::new));
+            let (old, new) = ledger.update([update].into(), &node());
+            diff(&old, &new).into_iter().for_each(|change| kernel.apply(change));
+            prop_assert_eq!(&kernel.rules, &rules(&ledger.snapshot, &node()));
+        }
+    }
+
     #[test]
     fn applying_the_diff_yields_the_new_rules(from in any_snapshot(), to in any_snapshot()) {
         let (old, new) = (rules(&from, &node()), rules(&to, &node()));
