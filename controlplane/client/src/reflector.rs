@@ -1,23 +1,36 @@
 //! A local cache of a collection, kept up to date by a watch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use tokio::sync::watch as signal;
 use trierarch_api::Reason;
 
-use crate::client::{Client, Error};
+use crate::client::{Client, Error, Request};
 use crate::watch::WatchEvent;
 
 /// The objects of a collection by `(namespace, name)`.
 pub type Reflected<T> = BTreeMap<(String, String), Arc<T>>;
+
+/// Reduces an object before it is cached.
+type Trim<T> = dyn Fn(&mut T) + Send + Sync;
+
+/// A list whose items are decoded one at a time. As one JSON tree, it would take many times the memory of the cache.
+#[derive(serde::Deserialize)]
+struct List<'a> {
+    #[serde(default)]
+    metadata: Value,
+    #[serde(borrow)]
+    items: Option<Vec<&'a RawValue>>,
+}
 
 struct Shared<T> {
     objects: RwLock<Arc<Reflected<T>>>,
@@ -25,9 +38,19 @@ struct Shared<T> {
     changes: signal::Sender<u64>,
     // The revision of the cached objects. It is updated after them, so it is never ahead.
     version: AtomicU64,
+    // The keys that changed since `take_changes`, once that has been called. It is locked after `objects`.
+    changed_keys: Mutex<Option<BTreeSet<(String, String)>>>,
 }
 
 impl<T> Shared<T> {
+    fn replace(&self, objects: Reflected<T>) {
+        let mut current = self.objects.write();
+        if let Some(keys) = &mut *self.changed_keys.lock() {
+            keys.extend(current.keys().chain(objects.keys()).cloned());
+        }
+        *current = Arc::new(objects);
+    }
+
     fn set_version(&self, version: &str) {
         if let Ok(version) = version.parse() {
             self.version.store(version, Ordering::Release);
@@ -56,7 +79,7 @@ pub struct Publisher<T>(Arc<Shared<T>>);
 impl<T> Publisher<T> {
     /// Replaces the objects and notifies the readers. The cache becomes ready with the first set that `is_complete`.
     pub fn publish(&self, objects: Reflected<T>, is_complete: bool) {
-        *self.0.objects.write() = Arc::new(objects);
+        self.0.replace(objects);
         self.0.changes.send_modify(|count| *count += u64::from(is_complete));
     }
 }
@@ -74,9 +97,14 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Reflector<T> {
     /// `/api/v1/pods?fieldSelector=spec.nodeName%3Dn1`. While no master is reachable, the cache keeps its last
     /// contents.
     pub fn start(client: Client, path: impl Into<String>) -> Self {
+        Self::start_trimmed(client, path, Box::new(|_| {}))
+    }
+
+    /// Starts like [`Reflector::start`], and passes each object to `trim` before it is cached.
+    pub fn start_trimmed(client: Client, path: impl Into<String>, trim: Box<Trim<T>>) -> Self {
         let path = path.into();
         Self::derive(Reflected::new(), |publisher| {
-            Box::pin(list_and_watch(client, path, publisher.0))
+            Box::pin(list_and_watch(client, path, publisher.0, trim))
         })
     }
 
@@ -86,6 +114,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Reflector<T> {
             objects: RwLock::new(Arc::new(initial)),
             changes: signal::Sender::new(0),
             version: AtomicU64::new(0),
+            changed_keys: Mutex::default(),
         });
         let task = tokio::spawn(task(Publisher(Arc::clone(&shared))));
         Self {
@@ -99,9 +128,24 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Reflector<T> {
         Arc::clone(&self.shared.objects.read())
     }
 
+    /// Returns the keys that may have changed since the previous call, or all keys on the first call, and a snapshot
+    /// with these changes. Only one reader of a cache can use this, and it must continue to call it.
+    pub fn take_changes(&self) -> (BTreeSet<(String, String)>, Arc<Reflected<T>>) {
+        let objects = self.shared.objects.read();
+        let keys = self.shared.changed_keys.lock().replace(BTreeSet::new());
+        (
+            keys.unwrap_or_else(|| objects.keys().cloned().collect()),
+            Arc::clone(&objects),
+        )
+    }
+
     /// Returns one object from the cache.
     pub fn get(&self, namespace: &str, name: &str) -> Option<Arc<T>> {
-        self.objects().get(&(namespace.to_owned(), name.to_owned())).cloned()
+        self.shared
+            .objects
+            .read()
+            .get(&(namespace.to_owned(), name.to_owned()))
+            .cloned()
     }
 
     /// Returns the revision that the cache has reached. Call this before [`Reflector::objects`], so that the snapshot
@@ -125,7 +169,12 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Reflector<T> {
 }
 
 /// Lists and watches forever. After a failure, it backs off from 50 ms up to 2 s.
-async fn list_and_watch<T: DeserializeOwned + Send + Sync>(client: Client, path: String, shared: Arc<Shared<T>>) {
+async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
+    client: Client,
+    path: String,
+    shared: Arc<Shared<T>>,
+    trim: Box<Trim<T>>,
+) {
     const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
     const MAX_BACKOFF: Duration = Duration::from_secs(2);
     /// A watch that lasts this long counts as healthy. The value is longer than a failed connection attempt takes.
@@ -135,8 +184,8 @@ async fn list_and_watch<T: DeserializeOwned + Send + Sync>(client: Client, path:
     loop {
         let (started_at, is_watch) = (tokio::time::Instant::now(), version.is_some());
         let outcome = match version.take() {
-            None => list(&client, &path, &shared).await,
-            Some(from_version) => watch(&client, &path, from_version, &shared, &mut backoff).await,
+            None => list(&client, &path, &shared, &*trim).await,
+            Some(from_version) => watch(&client, &path, from_version, &shared, &*trim, &mut backoff).await,
         };
         let has_failed = outcome.is_err();
         version = outcome.map_or_else(
@@ -171,23 +220,26 @@ async fn list<T: DeserializeOwned + Send + Sync>(
     client: &Client,
     path: &str,
     shared: &Shared<T>,
+    trim: &Trim<T>,
 ) -> Result<String, WatchFailure> {
     let relist_failure = |error| WatchFailure {
         error,
         resume_version: None,
     };
-    let mut response: Value = client.get(path).await.map_err(relist_failure)?;
-    let version = response["metadata"]["resourceVersion"]
-        .as_str()
-        .unwrap_or("0")
-        .to_owned();
+    let decode_failure = |error: serde_json::Error| relist_failure(Error::Decode(error.to_string()));
+    let response = client.request(Request::get(path)).await.map_err(relist_failure)?;
+    let list: List<'_> = serde_json::from_slice(&response.body).map_err(decode_failure)?;
+    let version = list.metadata["resourceVersion"].as_str().unwrap_or("0").to_owned();
     let mut objects = Reflected::new();
-    if let Value::Array(items) = response.get_mut("items").map(Value::take).unwrap_or_default() {
-        for item in items {
-            insert(&mut objects, item);
-        }
+    for item in list.items.unwrap_or_default() {
+        insert(
+            &mut objects,
+            serde_json::from_str(item.get()).map_err(decode_failure)?,
+            trim,
+        );
+        tokio::task::coop::consume_budget().await;
     }
-    *shared.objects.write() = Arc::new(objects);
+    shared.replace(objects);
     shared.set_version(&version);
     shared.changes.send_modify(|count| *count += 1);
     Ok(version)
@@ -198,6 +250,7 @@ async fn watch<T: DeserializeOwned + Send + Sync>(
     path: &str,
     from_version: String,
     shared: &Shared<T>,
+    trim: &Trim<T>,
     backoff: &mut Duration,
 ) -> Result<String, WatchFailure> {
     let separator = if path.contains('?') { '&' } else { '?' };
@@ -216,13 +269,19 @@ async fn watch<T: DeserializeOwned + Send + Sync>(
         if let Some(event_version) = event.object()["metadata"]["resourceVersion"].as_str() {
             version = event_version.to_owned();
         }
+        let changed_key = key(event.object());
         let mut current = shared.objects.write();
         match event {
-            WatchEvent::Added(object) | WatchEvent::Modified(object) => insert(Arc::make_mut(&mut current), object),
-            WatchEvent::Deleted(object) => {
-                Arc::make_mut(&mut current).remove(&key(&object));
+            WatchEvent::Added(object) | WatchEvent::Modified(object) => {
+                insert(Arc::make_mut(&mut current), object, trim)
+            }
+            WatchEvent::Deleted(_) => {
+                Arc::make_mut(&mut current).remove(&changed_key);
             }
             WatchEvent::Bookmark(_) => continue,
+        }
+        if let Some(keys) = &mut *shared.changed_keys.lock() {
+            keys.insert(changed_key);
         }
         drop(current);
         shared.set_version(&version);
@@ -250,14 +309,15 @@ fn key(object: &Value) -> (String, String) {
     (text("namespace"), text("name"))
 }
 
-fn insert<T: DeserializeOwned>(objects: &mut Reflected<T>, mut object: Value) {
+fn insert<T: DeserializeOwned>(objects: &mut Reflected<T>, mut object: Value, trim: &Trim<T>) {
     let key = key(&object);
     // `managedFields` makes up half of most objects, and only the API server needs it.
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
     }
     match decode(object) {
-        Ok(typed) => {
+        Ok(mut typed) => {
+            trim(&mut typed);
             objects.insert(key, Arc::new(typed));
         }
         Err(error) => {

@@ -1,6 +1,8 @@
 //! Passes Services, Ingresses, Gateways and NetworkPolicies to the node's rules, DNS server and proxy.
 
+mod catalog;
 mod exposure;
+pub(crate) mod firewall;
 pub(crate) mod floating;
 mod gateway;
 mod health;
@@ -10,3 +12,4 @@ mod routing;
 pub(crate) mod scale_to_zero;
 pub(crate) mod service_rules;
 pub mod services;
+pub(crate) mod trim;

@@ -1,13 +1,26 @@
 //! Applies Services and their endpoints to the node: nftables rules, DNS records and Ingress routes.
 
+use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 use trierarch_network::{DnsConfig, DnsServer, ServiceRules, ServiceRulesConfig, ServiceSnapshot};
 
 use crate::context::NodeContext;
+use crate::network::catalog::{self, Catalog, Coupled};
 use crate::network::scale_to_zero::{Marked, ScaleToZero};
-use crate::network::{exposure, floating, gateway, health, ingress, routing, services};
+use crate::network::{exposure, floating, gateway, health, ingress, routing};
+
+/// What was last decided about the [coupled](catalog) Services.
+#[derive(Default)]
+struct Decisions {
+    frontends: gateway::Frontends,
+    /// The health checks and the floating addresses, until they are published.
+    checks: Option<BTreeMap<u16, health::ServiceCheck>>,
+    owners: Option<floating::Owners>,
+    has_external_ips: bool,
+}
 
 /// Keeps the Service rules, DNS records and Ingress routes in sync with Services and their endpoints. Publishes the
 /// applied EndpointSlice revision to `applied_revision` whenever a terminating pod may be waiting for it.
@@ -37,59 +50,61 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
     let (mut service_changes, mut slice_changes) = (context.services.changes(), slices.changes());
     let mut node_changes = context.nodes.changes();
     let shared_addresses = || gateway::shared_addresses(&context.nodes.objects(), &config.node_name);
+    let (mut catalog, mut decisions) = (Catalog::default(), Decisions::default());
+    let (mut zone, mut shared, mut must_decide) = (zone_of(&context), shared_addresses(), true);
     loop {
-        node_changes.mark_unchanged();
         service_changes.mark_unchanged();
         slice_changes.mark_unchanged();
         let version = slices.version();
-        let (all_services, all_slices, zone) = (context.services.objects(), slices.objects(), zone_of(&context));
-        let mut snapshot = Arc::new(services::snapshot(&all_services, &all_slices, &config.node_name));
-        dns_sender.send_if_modified(|old| {
-            let changed = **old != *snapshot;
-            if changed {
-                *old = Arc::clone(&snapshot);
+        // A reflector has to copy its cache if it changes while a snapshot is held.
+        let mut delta = {
+            let ((mut keys, all_services), (slice_keys, all_slices)) =
+                (context.services.take_changes(), slices.take_changes());
+            if std::mem::replace(&mut zone, zone_of(&context)) != zone {
+                keys.extend(all_services.keys().cloned());
             }
-            changed
-        });
-        let location = routing::Location {
-            node: &config.node_name,
-            zone: zone.as_deref(),
-        };
-        let mut rule_snapshot = routing::for_rules(&snapshot, &all_services, &all_slices, location);
-        let shared = shared_addresses();
-        let frontends = gateway::redirect_to_proxy(&mut rule_snapshot, &all_services, config.node_ip, &shared);
-        let checks = health::service_checks(&all_services, &rule_snapshot);
-        floating::route_ingresses(&mut rule_snapshot, config.node_ip);
-        let marked = Marked::read(&all_slices, config.node_ip);
-        let owners = floating::owners(&all_services, &rule_snapshot);
-        // A reflector has to copy its cache if it changes while these are held.
-        drop((all_services, all_slices));
-        let has_external_ips = exposure::has_external_ips(&rule_snapshot);
-        if has_external_ips {
-            let mut nodes = exposure::node_addresses(&context.nodes.objects());
-            nodes.insert(config.node_ip);
-            let networks = [config.cluster_cidr, config.service_cidr];
-            let health_ports = checks.keys().copied().chain([health::NODE_PORT]).collect();
-            let cluster = exposure::ClusterAddresses {
-                nodes,
-                networks,
-                health_ports,
-                floating: owners.keys().copied().collect(),
+            let location = routing::Location {
+                node: &config.node_name,
+                zone: zone.as_deref(),
             };
-            exposure::restrict_external_ips(Arc::make_mut(&mut rule_snapshot), &cluster);
+            catalog.update(
+                (keys, &all_services),
+                (slice_keys, &all_slices),
+                location,
+                config.service_cidr,
+            )
+        };
+        dns_sender.send_if_modified(|records| catalog::update_zone(records, std::mem::take(&mut delta.dns)));
+        let mut affects_gateways = false;
+        must_decide |= delta.affects_coupled || scale_to_zero.must_retry();
+        if must_decide {
+            let coupled = &catalog.coupled;
+            let (mut proxy, mut routed) = (Arc::clone(&coupled.complete), Arc::clone(&coupled.routed));
+            let previous = std::mem::replace(&mut decisions, decide(&context, coupled, &shared, &mut routed));
+            affects_gateways = previous.frontends != decisions.frontends;
+            let marked = Marked::read(&coupled.slices, config.node_ip);
+            scale_to_zero.prepare(marked, &mut proxy, &mut routed).await;
+            catalog.settle(&proxy, &routed, &mut delta);
         }
-        scale_to_zero.prepare(marked, &mut snapshot, &mut rule_snapshot).await;
-        let (applied, is_proxy_current) =
-            tokio::join!(rules.apply(&rule_snapshot), ingresses.apply(&snapshot, &frontends));
-        floating::rules_updated(&context, applied.is_ok().then_some(owners));
+        let can_skip_proxy = !affects_gateways && ingresses.is_unaffected_by(&delta.proxy);
+        let update_proxy = async { can_skip_proxy || ingresses.apply(&catalog.proxy, &decisions.frontends).await };
+        let (applied, is_proxy_current) = tokio::join!(rules.update(delta.rules), update_proxy);
+        let were_replaced = applied.as_ref().is_ok_and(|applied| applied.replaced);
+        if were_replaced && applied_revision.borrow().is_some() {
+            restore_other_tables(&context).await;
+        }
+        if must_decide || applied.is_err() {
+            floating::rules_updated(&context, decisions.owners.take_if(|_| applied.is_ok()));
+        }
         if let Err(error) = &applied {
             tracing::warn!(%error, "Could not apply the Service rules");
             health_checks.failed();
         } else {
-            health_checks.applied(checks);
-            let were_replaced = applied.as_ref().is_ok_and(|applied| applied.replaced);
-            scale_to_zero.applied(were_replaced).await;
-            let is_awaited = is_proxy_current && services::has_terminating_endpoints(&slices.objects());
+            health_checks.applied(decisions.checks.take());
+            if must_decide || were_replaced {
+                scale_to_zero.applied(were_replaced).await;
+            }
+            let is_awaited = is_proxy_current && catalog.has_terminating_endpoints();
             if applied_revision.borrow().is_none() || is_awaited {
                 applied_revision.send_if_modified(|published| published.replace(version) != Some(version));
             }
@@ -101,11 +116,12 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
             }
         }
         let failed = applied.is_err() || dns.is_none();
+        must_decide = applied.is_err();
         let nodes_changed = async {
             loop {
                 let changed = node_changes.changed().await;
-                let affects_gateways = !frontends.is_empty() && shared_addresses() != shared;
-                if changed.is_err() || has_external_ips || affects_gateways || zone_of(&context) != zone {
+                let have_moved = std::mem::replace(&mut shared, shared_addresses()) != shared;
+                if changed.is_err() || decisions.has_external_ips || have_moved || zone_of(&context) != zone {
                     break changed;
                 }
             }
@@ -113,12 +129,58 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
         tokio::select! {
             changed = service_changes.changed() => if changed.is_err() { return },
             changed = slice_changes.changed() => if changed.is_err() { return },
-            changed = nodes_changed => if changed.is_err() { return },
+            changed = nodes_changed => if changed.is_err() { return } else { must_decide = true },
             () = ingresses.changed() => {}
-            () = scale_to_zero.changed() => {}
+            () = scale_to_zero.changed() => must_decide = true,
             // Retry after a failure.
             () = tokio::time::sleep(std::time::Duration::from_secs(1)), if failed => {}
         }
+    }
+}
+
+/// Decides at which addresses the coupled Services are served, and changes `routed` accordingly.
+fn decide(
+    context: &NodeContext,
+    coupled: &Coupled,
+    shared: &[Ipv4Addr],
+    routed: &mut Arc<ServiceSnapshot>,
+) -> Decisions {
+    let (config, services) = (&context.config, &coupled.services);
+    if shared.contains(&config.node_ip) {
+        gateway::keep_own_address(Arc::make_mut(routed), services, config.node_ip);
+    }
+    let frontends = gateway::redirect_to_proxy(routed, services, config.node_ip, shared);
+    let checks = health::service_checks(services, routed);
+    floating::route_ingresses(routed, config.node_ip);
+    let owners = floating::owners(services, routed);
+    let has_external_ips = exposure::has_external_ips(routed);
+    if has_external_ips {
+        let mut nodes = exposure::node_addresses(&context.nodes.objects());
+        nodes.insert(config.node_ip);
+        let cluster = exposure::ClusterAddresses {
+            nodes,
+            networks: [config.cluster_cidr, config.service_cidr],
+            health_ports: checks.keys().copied().chain([health::NODE_PORT]).collect(),
+            floating: owners.keys().copied().collect(),
+        };
+        exposure::restrict_external_ips(Arc::make_mut(routed), &cluster);
+    }
+    Decisions {
+        frontends,
+        checks: Some(checks),
+        owners: Some(owners),
+        has_external_ips,
+    }
+}
+
+/// If the Service rules had to be replaced, another program may have flushed all tables.
+async fn restore_other_tables(context: &NodeContext) {
+    floating::rules_replaced(context);
+    let network = context.network.borrow().clone();
+    if let Some(network) = network
+        && let Err(error) = network.reload_rules().await
+    {
+        tracing::warn!(%error, "Could not reload the rules for pods");
     }
 }
 

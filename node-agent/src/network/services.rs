@@ -121,7 +121,7 @@ pub(super) fn convert(service: &ApiService, slices: &[&EndpointSlice], node: &st
         .and_then(|l| l.ingress.as_ref());
     let port_count = spec.ports.as_ref().map_or(0, Vec::len);
     let mut by_port = endpoints_by_port(&spec, slices, node, PORT_ENDPOINTS_MAX.div_ceil(port_count.max(1)));
-    let ports: Vec<ServicePort> = spec
+    let mut ports: Vec<ServicePort> = spec
         .ports
         .iter()
         .flatten()
@@ -141,6 +141,7 @@ pub(super) fn convert(service: &ApiService, slices: &[&EndpointSlice], node: &st
             })
         })
         .collect();
+    ports.shrink_to_fit();
     let portless_endpoints = if headless || ports.is_empty() {
         endpoints_without_ports(slices, node)
     } else {
@@ -267,8 +268,8 @@ fn addresses(slice: &EndpointSlice, node: &str, port: u16) -> Vec<Endpoint> {
 /// nodes may not have seen that change yet.
 pub fn is_endpoint(slices: &Reflected<EndpointSlice>, namespace: &str, uid: Option<&str>) -> bool {
     let endpoints = slices
-        .iter()
-        .filter(|((of, _), _)| of == namespace)
+        .range((namespace.to_owned(), String::new())..)
+        .take_while(|((of, _), _)| of == namespace)
         .flat_map(|(_, slice)| slice.endpoints.iter().flatten());
     endpoints
         .filter(|endpoint| {

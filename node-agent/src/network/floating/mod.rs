@@ -13,8 +13,8 @@ use trierarch_api::address_range::EXCLUDED_LABEL;
 use trierarch_network::floating::{Config, Floating, Status};
 use trierarch_network::unserved;
 
-use self::plan::{Fitness, Owners};
-pub(super) use self::plan::{owners, route_ingresses};
+use self::plan::Fitness;
+pub(super) use self::plan::{Owners, owners, route_ingresses};
 use crate::context::NodeContext;
 use crate::task;
 
@@ -31,6 +31,13 @@ pub(crate) struct Rules {
     /// The floating addresses in the rules, or `None` before the first successful update.
     owners: Option<Owners>,
     failures: u32,
+    /// How often the whole table was replaced.
+    pub(super) replacements: u64,
+}
+
+/// Reports that the Service rules were replaced. Another program may have flushed all tables.
+pub(super) fn rules_replaced(context: &NodeContext) {
+    context.floating.send_modify(|rules| rules.replacements += 1);
 }
 
 /// Reports an update of the Service rules, with their floating addresses if it succeeded.
@@ -43,6 +50,7 @@ pub(super) fn rules_updated(context: &NodeContext, owners: Option<Owners>) {
                 FAILURES_MAX.min(rules.failures + 1)
             },
             owners: owners.or_else(|| rules.owners.clone()),
+            replacements: rules.replacements,
         };
         std::mem::replace(rules, new) != *rules
     });
@@ -79,9 +87,16 @@ async fn compete(context: &NodeContext, engine: &Floating, mut is_isolated: watc
     let (mut rules, mut nodes, mut status) = (context.floating.subscribe(), context.nodes.changes(), engine.status());
     let _the_senders_outlive_this = context.network.clone().wait_for(Option::is_some).await.is_ok()
         && rules.wait_for(|rules| rules.owners.is_some()).await.is_ok();
-    let mut reported = Status::default();
+    let (mut reported, mut seen_replacements) = (Status::default(), 0);
     loop {
-        let Rules { owners, failures } = rules.borrow_and_update().clone();
+        let Rules {
+            owners,
+            failures,
+            replacements,
+        } = rules.borrow_and_update().clone();
+        if std::mem::replace(&mut seen_replacements, replacements) != replacements {
+            rejected.take_if(|addresses| !addresses.is_empty());
+        }
         let owners = owners.unwrap_or_default();
         let addresses = Vec::from_iter(owners.keys().copied());
         if rejected.as_ref() != Some(&addresses) {

@@ -13,7 +13,7 @@ mod resolver;
 
 pub(super) use self::merge::Loaded;
 pub(super) use self::plan::{BackendReference, Plan};
-pub(super) use self::redirect::{Frontends, redirect_to_proxy, shared_addresses};
+pub(super) use self::redirect::{Frontends, keep_own_address, redirect_to_proxy, shared_addresses};
 #[cfg(test)]
 pub(super) use self::resolver::Cluster;
 pub(super) use self::resolver::Resolver;

@@ -20,6 +20,7 @@ const LISTED_NODES_MAX: usize = 16;
 /// The Services that claim to belong to a Gateway.
 pub(crate) type Frontends = BTreeMap<ServiceKey, Frontend>;
 
+#[derive(PartialEq)]
 pub(crate) struct Frontend {
     pub(super) object: Value,
     /// The original destinations of the connections to each port.
@@ -84,6 +85,26 @@ pub(crate) fn redirect_to_proxy(
     frontends
 }
 
+/// Serves the LoadBalancer Services that use the nodes' addresses at `node_ip`, even while their status omits it. With
+/// the `Local` policy, this requires an endpoint on the node.
+pub(crate) fn keep_own_address(snapshot: &mut ServiceSnapshot, services: &Reflected<Service>, node_ip: Ipv4Addr) {
+    for ((namespace, name), object) in services {
+        let mut conditions = object
+            .status
+            .iter()
+            .flat_map(|status| status.conditions.iter().flatten());
+        if conditions.any(|one| one.type_ == ASSIGNED_CONDITION)
+            && let Some(service) = snapshot.services.get_mut(&ServiceKey::new(namespace, name))
+            && !service.load_balancer_ips.contains(&node_ip)
+            && (service.external_policy == TrafficPolicy::Cluster
+                || (service.ports.iter().flat_map(|port| &port.endpoints)).any(|one| one.local && one.serving))
+            && holds_node_ports(&json!(object))
+        {
+            Arc::make_mut(service).load_balancer_ips.push(node_ip);
+        }
+    }
+}
+
 fn json_if_of_gateway(service: &Service) -> Option<Value> {
     let owners = service.metadata.owner_references.as_ref()?;
     owners.iter().find(|owner| owner.kind == "Gateway")?;
@@ -114,4 +135,31 @@ fn owners(snapshot: &ServiceSnapshot, node_ip: Ipv4Addr) -> HashMap<SocketAddr, 
         }
     }
     owners
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::network::services::{snapshot, tests::single_object};
+
+    #[test]
+    fn an_unlisted_node_serves_only_the_load_balancers_that_hold_their_ports() {
+        for (reason, port, policy, expected) in [
+            ("NoReadyNodes", 81, "Cluster", 1),
+            ("NoReadyNodes", 81, "Local", 0),
+            ("NoReadyNodes", 22, "Cluster", 0),
+            ("Other", 81, "Cluster", 0),
+        ] {
+            let service = json!({
+                "spec": {"type": "LoadBalancer", "externalTrafficPolicy": policy, "ports": [{"port": port}]},
+                "status": {"conditions": [{"type": ASSIGNED_CONDITION, "status": "False", "reason": reason,
+                    "lastTransitionTime": "2026-01-01T00:00:00Z"}]},
+            });
+            let services = single_object("n", "web", service);
+            let mut rules = snapshot(&services, &Reflected::new(), "n1");
+            keep_own_address(&mut rules, &services, Ipv4Addr::new(192, 0, 2, 1));
+            let addresses = &rules.services[&ServiceKey::new("n", "web")].load_balancer_ips;
+            assert_eq!(addresses.len(), expected, "{reason} {port} {policy}");
+        }
+    }
 }

@@ -11,8 +11,8 @@ use std::time::Duration;
 use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 
-pub(super) use self::report::service_checks;
-use self::report::{Report, ServiceCheck, Subject};
+use self::report::{Report, Subject};
+pub(super) use self::report::{ServiceCheck, service_checks};
 use crate::clock;
 use crate::context::NodeContext;
 use crate::streaming::unauthorized::UnauthorizedConnections;
@@ -61,14 +61,12 @@ impl HealthChecks {
         }
     }
 
-    /// Records that the rules are up to date, and opens and closes ports to match `checks`.
-    pub(super) fn applied(&mut self, checks: BTreeMap<u16, ServiceCheck>) {
+    /// Records that the rules are up to date. If there are new `checks`, opens and closes ports to match them.
+    pub(super) fn applied(&mut self, checks: Option<BTreeMap<u16, ServiceCheck>>) {
         let mut report = self.server.report.lock();
-        *report = Report {
-            updated: Some(clock::now()),
-            failures: 0,
-            checks,
-        };
+        (report.updated, report.failures) = (Some(clock::now()), 0);
+        let Some(checks) = checks else { return };
+        report.checks = checks;
         self.service_listeners
             .retain(|port, _| report.checks.contains_key(port));
         for &port in report.checks.keys() {

@@ -7,6 +7,7 @@ mod rules;
 pub(super) mod secrets;
 mod warnings;
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,7 +21,7 @@ use trierarch_api::ingress::Assignment;
 use trierarch_api::json::{at, has};
 use trierarch_client::Reflector;
 use trierarch_ingress::{Outcome, Table};
-use trierarch_network::ServiceSnapshot;
+use trierarch_network::{ServiceKey, ServiceSnapshot};
 
 pub(crate) use self::live_objects::live_objects;
 use self::secrets::Secrets;
@@ -45,6 +46,8 @@ pub(crate) struct IngressSync {
     connection: Option<BufReader<UnixStream>>,
     /// The configuration that was last sent to the proxy, and its outcome.
     last_sent: Option<(Table, Outcome)>,
+    /// The Services on which the configuration depends, while the proxy has it and no other input has changed.
+    used_services: Option<BTreeSet<ServiceKey>>,
     warnings: Warnings,
 }
 
@@ -63,6 +66,7 @@ impl IngressSync {
             changes: Vec::new(),
             connection: None,
             last_sent: None,
+            used_services: None,
             warnings: Warnings::default(),
         }
     }
@@ -80,11 +84,20 @@ impl IngressSync {
             // The proxy never sends unprompted, so a readable socket means that it has exited.
             Some(_) = OptionFuture::from(self.connection.as_mut().map(BufReader::fill_buf)) => (self.connection, self.last_sent) = (None, None),
         }
+        self.used_services = None;
+    }
+
+    /// Returns whether [`Self::apply`] can be skipped if only these Services have changed.
+    pub(super) fn is_unaffected_by(&self, changed: &BTreeSet<ServiceKey>) -> bool {
+        self.used_services
+            .as_ref()
+            .is_some_and(|used| used.is_disjoint(changed))
     }
 
     /// Updates the proxy's configuration, and returns true once new requests go only to the endpoints in `services`.
     /// Returns false if the proxy keeps its configuration because objects have not been listed yet.
     pub(super) async fn apply(&mut self, services: &ServiceSnapshot, frontends: &Frontends) -> bool {
+        self.used_services = None;
         self.changes = vec![self.ingresses.changes()];
         let (is_listed, objects) = (*self.changes[0].borrow() > 0, self.ingresses.objects());
         let mut ingresses = Vec::from_iter(objects.values().map(Arc::as_ref).filter(|one| has(one, "spec")));
@@ -119,6 +132,10 @@ impl IngressSync {
         problems.extend(compiled.problems);
         problems.extend(self.warnings.invalid_patterns(&compiled.patterns));
         self.warnings.warn(&context, problems);
+        self.used_services = outcome
+            .closed
+            .is_none()
+            .then(|| compiled.used_services.into_iter().collect());
         self.last_sent = Some((compiled.table, outcome));
         true
     }

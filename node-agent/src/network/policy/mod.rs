@@ -62,7 +62,12 @@ pub(crate) async fn enforce(context: Arc<NodeContext>, enforcement: Arc<Enforcem
     };
     let (mut cluster_watches, mut loaded) = (Vec::<Reflector<PartialObject>>::new(), None::<Table>);
     let mut reported = BTreeSet::new();
+    let (mut service_rules, mut replacements) = (context.floating.subscribe(), 0);
     loop {
+        // If the Service rules had to be replaced, another program may have flushed all tables.
+        if std::mem::replace(&mut replacements, service_rules.borrow().replacements) != replacements {
+            loaded = None;
+        }
         let mut changes = vec![enforcement.requested.subscribe(), policies.changes()];
         let (request_number, policies) = (*changes[0].borrow(), policies.objects());
         if policies.is_empty() {
@@ -125,7 +130,10 @@ pub(crate) async fn enforce(context: Arc<NodeContext>, enforcement: Arc<Enforcem
         });
         if loaded.is_some() {
             enforcement.done.send_replace(request_number);
-            crate::changes::any(&mut changes).await;
+            tokio::select! {
+                () = crate::changes::any(&mut changes) => {}
+                _ = service_rules.wait_for(|rules| rules.replacements != replacements) => {}
+            }
         } else {
             tokio::time::sleep(RETRY_DELAY).await;
         }

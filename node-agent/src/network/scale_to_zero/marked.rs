@@ -18,7 +18,7 @@ pub(crate) struct Marked {
 
 /// The marked Services by `NAMESPACE/NAME`, as the Service rules have them.
 #[derive(Clone, Default, PartialEq)]
-pub(super) struct Applied {
+pub(crate) struct Applied {
     pub(super) services: BTreeMap<String, (Slices, Arc<Service>)>,
     /// The table that holds their packets, unless it could not be loaded.
     pub(super) table: Option<hold::Table>,
@@ -74,7 +74,7 @@ impl Marked {
 
     /// Removes the endpoints that must get no request. A port that is left without any gets no Service rule, not even
     /// a refusal, so that its packets reach the table that holds them.
-    pub(super) fn restrict(
+    pub(crate) fn restrict(
         &self,
         reopened: &[u64],
         can_hold: bool,

@@ -72,6 +72,11 @@ impl ScaleToZero {
         }
     }
 
+    /// Returns whether the table could not be loaded yet.
+    pub(super) fn must_retry(&self) -> bool {
+        self.table.is_none()
+    }
+
     /// Returns when [`Self::prepare`] must be called although no Service has changed.
     pub(super) async fn changed(&mut self) {
         tokio::select! {

@@ -184,6 +184,14 @@ impl<'a> Backends<'a> {
         None
     }
 
+    /// Returns the Services that have been looked up, including those that do not exist.
+    pub(super) fn used_services(&self) -> Vec<ServiceKey> {
+        self.services
+            .keys()
+            .map(|(namespace, name)| ServiceKey::new(*namespace, *name))
+            .collect()
+    }
+
     fn service(&mut self, namespace: &'a str, name: &'a str) -> Option<&ServicePorts<'a>> {
         let entry = self.services.entry((namespace, name));
         entry

@@ -41,6 +41,8 @@ pub(super) struct Inputs<'a> {
 #[derive(Default)]
 pub(super) struct Compiled<'a> {
     pub(super) table: Table,
+    /// The Services on which the table depends.
+    pub(super) used_services: Vec<trierarch_network::ServiceKey>,
     /// The index in the table for each of [`Plan::backends`].
     pub(super) gateway_backends: Vec<Option<usize>>,
     /// The namespace and name of the Secret for each index of a key pair.
@@ -115,6 +117,7 @@ pub(super) fn compile<'a>(inputs: &Inputs<'a>) -> Compiled<'a> {
         host.falls_back_to_wildcard = owners.falls_back_to_wildcard(name);
         host.falls_back_to_any_host = owners.falls_back_to_any_host(name);
     }
+    builder.compiled.used_services = builder.backends.used_services();
     builder.compiled.table.backends = builder.backends.list;
     builder.compiled.table.backend_options = builder.backends.options;
     builder.compiled.files = builder.files.list;
