@@ -41,6 +41,8 @@ pub(crate) enum Tag<'a> {
 pub(crate) struct Index {
     /// The revision of the snapshot from which the index was built.
     built_at: u64,
+    /// The revision of the last change that was dispatched.
+    applied: u64,
     /// `NAMESPACE/NAME` of the objects, by the hash of their resource and a tag.
     names: HashMap<u64, BTreeSet<Arc<str>>>,
 }
@@ -60,6 +62,7 @@ impl Index {
     }
 
     pub(crate) fn apply(&mut self, change: &Change) {
+        self.applied = change.revision;
         if change.revision > self.built_at && RESOURCES.contains(&change.resource) {
             self.update(&change.resource, change.old.as_deref(), change.new.as_deref());
         }
@@ -186,7 +189,13 @@ pub(crate) fn claimable(view: &dyn Snapshot, resource: &GroupResource, owner: &O
     let Some(mut found) = lookup(view, resource, Tag::Orphan(&owner.namespace)) else {
         return view.list(resource, Some(&owner.namespace));
     };
-    found.extend(view.by_term(resource, Some(&owner.namespace), &IndexTerm::Owner(owner.uid.clone())));
+    let owned = view.by_term(resource, Some(&owner.namespace), &IndexTerm::Owner(owner.uid.clone()));
+    let index = view.attached_index().and_then(|index| index.downcast_ref::<Index>());
+    // An owner that was recreated has its predecessor's key, so it can be reconciled before the orphans are indexed.
+    if owned.is_empty() && index.is_some_and(|index| owner.resource_version > index.built_at.max(index.applied)) {
+        return view.list(resource, Some(&owner.namespace));
+    }
+    found.extend(owned);
     found.sort_by(|left, right| left.name.cmp(&right.name));
     found.dedup_by(|left, right| left.name == right.name);
     found
@@ -199,6 +208,20 @@ mod tests {
     use super::*;
     use crate::cached_snapshot::CachedSnapshot;
     use crate::fake::FakeCluster;
+
+    #[test]
+    fn an_owner_that_is_newer_than_the_index_finds_its_orphans() {
+        let cluster = FakeCluster::new();
+        let index = Index::build(&cluster.view());
+        let [orphan, owner] = ["orphan", "owner"].map(|name| {
+            cluster.add(json!({"apiVersion": "v1", "kind": "Pod",
+                "metadata": {"name": name, "namespace": "n"},
+                "spec": {"containers": [{"name": "c", "image": "i"}]}}))
+        });
+        let view = cluster.view();
+        let found = claimable(&CachedSnapshot::new(&view).with_index(&index), &PODS, &owner);
+        assert!(found.iter().any(|pod| pod.uid == orphan.uid));
+    }
 
     #[test]
     fn lookups_follow_changes_and_nothing_remains() {
