@@ -108,7 +108,9 @@ impl Lease {
                     if !is_renew_request && heartbeat() > self.heartbeat {
                         // All nodes lose and regain their pings together. In a large cluster they take turns.
                         pinging_leaders = *leaders.borrow();
-                        next_tick = Instant::now() + heartbeat().mul_f64(rand::random());
+                        let turn = Instant::now() + heartbeat().mul_f64(rand::random());
+                        // After an outage, the leader waits only briefly, so a retry must not be postponed.
+                        next_tick = if failed { next_tick.min(turn) } else { turn };
                         continue;
                     }
                 }
