@@ -75,6 +75,7 @@ fn is_decision(path: &Path) -> bool {
         "/place.rs",
         "/preempt.rs",
         "/topology.rs",
+        "devices/ledger.rs",
         "experiment/table.rs",
         "experiment/validate.rs",
         "raft/src/election/majority.rs",

@@ -7,6 +7,7 @@
 mod annotations;
 mod certificates;
 mod csi;
+mod devices;
 mod disk_limits;
 mod floating;
 mod gateway;
@@ -101,6 +102,7 @@ fn main() -> Result<ExitCode> {
         storage::a_database_keeps_acknowledged_writes,
         isolation::pods_get_the_isolation_that_they_request_or_an_event,
         certificates::certificates_are_issued_renewed_or_denied,
+        devices::a_device_has_one_holder_across_restarts,
         static_pods::a_static_pod_follows_its_file,
         undo::a_change_is_listed_and_taken_back,
         undo::a_deleted_namespace_returns_with_its_retained_data,
