@@ -13,6 +13,7 @@ use trierarch_tls::{Verifier, pem};
 use super::address::Address;
 use crate::auth::{Auth, Entry};
 use crate::reference::Reference;
+use crate::registry::RegistryConfig;
 
 /// How long an unreachable mirror is tried last.
 const DEMOTION: Duration = Duration::from_secs(30);
@@ -109,10 +110,12 @@ impl Registries {
                 .tls
                 .get(&host)
                 .is_some_and(|tls| !tls.as_ref().is_ok_and(Tls::is_empty));
+        // A mirror that ignores `?ns=` would serve a stranger's image in place of one that only the masters have.
+        let is_internal = host == RegistryConfig::default().own_host;
         let Some(entry) = self
             .mirrors
             .get(&host)
-            .or(self.mirrors.get("*").filter(|_| !is_configured))
+            .or(self.mirrors.get("*").filter(|_| !is_configured && !is_internal))
         else {
             return (Vec::new(), true);
         };
@@ -263,4 +266,20 @@ fn by_host<'a>(file: &'a Value, section: &str, warnings: &mut Vec<String>) -> Ve
         }
     }
     entries
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_wildcard_does_not_apply_to_the_clusters_own_images() {
+        let text = "mirrors: {'*': {endpoint: [mirror.test]}}";
+        let (registries, _) = Registries::parse(text, &|_| Ok(String::new()), &Registries::default()).unwrap();
+        let count = |image: &str| registries.mirrors(&Reference::parse(image).unwrap()).0.len();
+        assert_eq!(
+            ["a.test/team/app", "registry.cluster.local/team/app"].map(count),
+            [1, 0]
+        );
+    }
 }

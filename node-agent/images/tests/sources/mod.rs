@@ -117,6 +117,60 @@ async fn each_host_gets_its_own_name_and_credentials() {
 }
 
 #[tokio::test]
+async fn an_image_is_pulled_through_a_mirror_under_its_own_name() {
+    let ((_a, origin, origin_log), (_b, cache)) = (registry(|_| Verdict::Pass).await, store());
+    add_image(&cache, &format!("{origin}/hub/app:v1"), b"mirrored");
+    let mirror = start(&cache, server::pass_everything).await;
+    let node = Node::new(&format!(
+        "mirrors: {{'{origin}': {{endpoint: ['{mirror}'], rewrite: {{'^(.*)$': 'hub/$1'}}}}}}"
+    ));
+    let image = node.pull(&origin).await.unwrap();
+    assert_eq!(content(&image, &node.store), b"mirrored");
+    assert_eq!(image.names, [name(&format!("{origin}/app:v1"))]);
+    assert!(origin_log.lock().is_empty());
+}
+
+#[tokio::test]
+async fn credential_helpers_run_and_broken_ones_allow_anonymous_pulls() {
+    // Helpers are found in `PATH`, so the test runs itself again with another one.
+    if std::env::var_os("TRITEST_HAS_HELPERS").is_none() {
+        let dir = tempfile::tempdir().unwrap();
+        // A helper's argument is `get`, which the shell takes as the name of a script.
+        let script = r#"read host; echo "$host" >asked; echo '{"Username":"o","Secret":"p"}'"#;
+        fs::write(dir.path().join("get"), script).unwrap();
+        for (helper, program) in [("good", "/bin/sh"), ("failing", "/bin/false"), ("garbled", "/bin/echo")] {
+            std::os::unix::fs::symlink(program, dir.path().join(format!("docker-credential-{helper}"))).unwrap();
+        }
+        let output = std::process::Command::new(std::env::current_exe().unwrap())
+            .arg("credential_helpers_run")
+            .env("TRITEST_HAS_HELPERS", "1")
+            .env("PATH", dir.path())
+            .current_dir(dir.path())
+            .output()
+            .unwrap();
+        assert!(
+            output.status.success() && dir.path().join("asked").exists(),
+            "{output:?}"
+        );
+        return;
+    }
+    let ((_a, public, _), (_b, private, log)) = (registry(|_| Verdict::Pass).await, registry(needs_login).await);
+    let mut node = Node::new("");
+    for (helper, host) in [
+        ("missing", &public),
+        ("failing", &public),
+        ("garbled", &public),
+        ("good", &private),
+    ] {
+        let config = serde_json::json!({"credsStore": helper}).to_string();
+        node.options.keychain.use_helpers(config.as_bytes()).unwrap();
+        node.pull(host).await.unwrap();
+    }
+    assert_eq!(fs::read_to_string("asked").unwrap().trim(), private);
+    assert!(log.lock().last().unwrap().ends_with("Basic bzpw"));
+}
+
+#[tokio::test]
 async fn the_target_of_a_redirect_cannot_request_credentials() {
     let (_a, realm, log) = registry(|_| Verdict::Pass).await;
     let challenge = vec![("www-authenticate", format!("Bearer realm=\"http://{realm}/token\""))];
