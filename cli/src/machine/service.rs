@@ -77,6 +77,8 @@ pub fn check(role: Role, paths: &[&Path]) -> anyhow::Result<()> {
 pub fn install(instance: &Instance, token: Option<&JoinToken>) -> anyhow::Result<()> {
     let role = instance.role;
     let is_new = !settings_file(role, "env").exists();
+    let saved = std::fs::read_to_string(settings_file(role, "env")).unwrap_or_default();
+    let variables = agent_variables(&saved, |name| std::env::var(name).ok().filter(|_| role == Role::Agent))?;
     let mut options = service_options(options::for_next_start().into_iter().skip(1));
     // The unit reads the configuration file at each start, but ignores `init` in it.
     options.extend(config_file::has_set("init").then(|| "--init".to_owned()));
@@ -84,7 +86,10 @@ pub fn install(instance: &Instance, token: Option<&JoinToken>) -> anyhow::Result
     if saves_token {
         options.push(format!("--token-file={}", settings_file(role, "token").display()));
     }
-    write(&settings_file(role, "env"), &environment(&options)?)?;
+    write(
+        &settings_file(role, "env"),
+        &(environment(&options)? + variables.as_str()),
+    )?;
     if let Some(token) = token.filter(|_| saves_token) {
         write(&settings_file(role, "token"), &format!("{token}\n"))?;
     }
@@ -101,7 +106,10 @@ pub fn install(instance: &Instance, token: Option<&JoinToken>) -> anyhow::Result
         Ok(Ok(())) => {
             // Drop `--init`: a master whose disk is missing at a later start must not create a second cluster.
             options.retain(|option| option != "--init");
-            write(&settings_file(role, "env"), &environment(&options)?)
+            write(
+                &settings_file(role, "env"),
+                &(environment(&options)? + variables.as_str()),
+            )
         }
         Ok(Err(error)) => {
             if is_new {
@@ -255,6 +263,21 @@ fn environment(options: &[String]) -> anyhow::Result<String> {
     Ok(format!("OPTIONS='{}'\n", words.join(" ")))
 }
 
+/// Returns the lines for the variables that restrict an agent, which its unit must not lose. A variable that is not set
+/// keeps its line in the `saved` environment file.
+fn agent_variables(saved: &str, variable: impl Fn(&str) -> Option<String>) -> anyhow::Result<String> {
+    let mut lines = Vec::new();
+    for name in ["TRIERARCH_NO_FIREWALL_RULES", crate::registries::FILE_VARIABLE] {
+        let prefix = format!("{name}=");
+        if let Some(value) = variable(name) {
+            lines.push(format!("{prefix}{}\n", quote_argument(&value)?));
+        } else if let Some(line) = saved.lines().rfind(|line| line.starts_with(prefix.as_str())) {
+            lines.push(format!("{line}\n"));
+        }
+    }
+    Ok(lines.concat())
+}
+
 fn quote_argument(text: &str) -> anyhow::Result<String> {
     let is_special = |character: char| character.is_control() || "'\"\\\u{fffd}".contains(character);
     ensure!(
@@ -296,6 +319,16 @@ mod tests {
 
     fn environment_for(words: &[&str]) -> anyhow::Result<String> {
         environment(&service_options(words.iter().map(|word| (*word).to_owned())))
+    }
+
+    #[test]
+    fn an_agents_variables_are_saved_and_kept() {
+        let saved = "OPTIONS=''\nTRIERARCH_NO_FIREWALL_RULES=1\nTRIERARCH_PRIVATE_REGISTRY=/old";
+        let lines = agent_variables(saved, |name| name.ends_with("REGISTRY").then(|| "/new".to_owned()));
+        assert_eq!(
+            lines.unwrap(),
+            "TRIERARCH_NO_FIREWALL_RULES=1\nTRIERARCH_PRIVATE_REGISTRY=/new\n"
+        );
     }
 
     #[test]
