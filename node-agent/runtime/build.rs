@@ -26,6 +26,10 @@ fn main() {
             "-Clto=fat",
             "-Cstrip=symbols",
         ]);
+        // Cargo sets this if the target has a linker of its own, as in a cross build.
+        if let Ok(linker) = std::env::var("RUSTC_LINKER") {
+            rustc.arg(format!("-Clinker={linker}"));
+        }
         if link_statically {
             // A fixed load address needs no relocations, so all shim processes share the executable's pages.
             rustc.args(["-Ctarget-feature=+crt-static", "-Crelocation-model=static"]);

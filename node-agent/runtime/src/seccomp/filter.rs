@@ -9,7 +9,7 @@ use seccompiler::{
     BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter, SeccompRule,
 };
 
-use super::{Argument, Group, Program, invalid};
+use super::{Argument, Group, Program, arm, invalid};
 use crate::error::Result;
 
 const LOAD: u16 = 0x20;
@@ -24,7 +24,8 @@ const NATIVE: u32 = if cfg!(target_arch = "x86_64") {
 } else {
     0xc000_00b7
 };
-const I386: u32 = 0x4000_0003;
+pub(super) const I386: u32 = 0x4000_0003;
+pub(super) const ARM: u32 = 0x4000_0028;
 /// The highest native system call number. Higher numbers belong to the x32 ABI and would bypass every rule.
 const NUMBER_MAX: u32 = 0x3fff_ffff;
 
@@ -40,6 +41,7 @@ fn syscall_number(architecture: u32, name: &str) -> Option<u32> {
     let native = |name: &str| name.parse::<syscalls::Sysno>().ok().map(|call| call.id());
     let found = match name {
         _ if architecture == I386 => name.parse::<syscalls::x86::Sysno>().ok().map(|call| call.id()),
+        _ if architecture == ARM => return arm::syscall_number(name),
         "newfstatat" => native(name).or_else(|| native("fstatat")),
         _ => native(name),
     };
@@ -57,7 +59,7 @@ fn condition(architecture: u32, argument: &Argument) -> Result<SeccompCondition>
         "SCMP_CMP_MASKED_EQ" => (SeccompCmpOp::MaskedEq(argument.value), argument.value_two),
         other => return Err(invalid(format!("unknown comparison {other:?}"))),
     };
-    let width = if architecture == I386 {
+    let width = if matches!(architecture, I386 | ARM) {
         SeccompCmpArgLen::Dword
     } else {
         SeccompCmpArgLen::Qword
@@ -67,12 +69,12 @@ fn condition(architecture: u32, argument: &Argument) -> Result<SeccompCondition>
 
 pub(super) fn build(
     groups: &[&Group],
-    with_i386: bool,
+    compat: Option<u32>,
     mismatch: &SeccompAction,
     matching: &SeccompAction,
 ) -> Result<Program> {
     let mut program = vec![instruction(LOAD, 4, 0, 0)];
-    for architecture in [NATIVE].into_iter().chain(with_i386.then_some(I386)) {
+    for architecture in [NATIVE].into_iter().chain(compat) {
         let part = architecture_section(architecture, groups, mismatch, matching)?;
         program.extend([
             instruction(IF_EQUAL, architecture, 1, 0),
@@ -105,7 +107,9 @@ fn architecture_section(
             .chain(&group.name)
             .filter_map(|name| syscall_number(architecture, name))
         {
-            highest_number = highest_number.max(number);
+            if number < arm::PRIVATE_MIN {
+                highest_number = highest_number.max(number);
+            }
             if conditions.is_empty() {
                 unconditional.insert(number);
             } else {
@@ -122,11 +126,15 @@ fn architecture_section(
     } else {
         NUMBER_MAX
     };
-    let mut part = vec![
-        instruction(LOAD, 0, 0, 0),
+    let mut part = vec![instruction(LOAD, 0, 0, 0)];
+    if architecture == ARM {
+        // The private calls have the highest numbers, but are not new.
+        part.push(instruction(IF_AT_LEAST, arm::PRIVATE_MIN, 2, 0));
+    }
+    part.extend([
         instruction(IF_ABOVE, last, 0, 1),
         return_action(&SeccompAction::Errno(libc::ENOSYS.cast_unsigned())),
-    ];
+    ]);
     for range in Vec::from_iter(unconditional).chunk_by(|one, next| one + 1 == *next) {
         part.extend([
             instruction(IF_AT_LEAST, range[0], 0, 2),
@@ -156,7 +164,7 @@ fn architecture_section(
 mod tests {
     use SeccompAction::{Allow, Errno, KillProcess};
 
-    use super::super::{compile, table};
+    use super::super::{compile, compile_profile, default_profile, table};
     use super::*;
     use crate::spec::Seccomp;
 
@@ -232,6 +240,24 @@ mod tests {
                 check(&programs, architecture, call, argument, expected);
             }
         }
+    }
+
+    #[test]
+    fn the_default_profile_filters_32_bit_arm_programs() {
+        let programs = compile_profile(&default_profile(0), 0, "aarch64").unwrap();
+        for call in table::ALLOWED_ARM.split(' ').chain(["mmap2", "openat", "socket"]) {
+            check(&programs, ARM, call, 0, Allow);
+        }
+        for (call, argument, errno) in [
+            ("unshare", 0, 1),
+            ("usr26", 0, 1),
+            ("socket", 38, 1),
+            ("clone3", 0, 38),
+            ("999", 0, 38),
+        ] {
+            check(&programs, ARM, call, argument, Errno(errno));
+        }
+        check(&programs, I386, "read", 0, KillProcess);
     }
 
     #[test]

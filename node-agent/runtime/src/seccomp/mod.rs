@@ -3,8 +3,11 @@
 //! A filter has a single action for matches, so a profile becomes one allow-list filter plus one filter for each other
 //! action. The kernel applies the strictest result of all filters.
 
+mod arm;
 mod filter;
 mod table;
+
+use std::env::consts::ARCH;
 
 use seccompiler::SeccompAction;
 use serde::Deserialize;
@@ -16,6 +19,7 @@ use crate::spec::Seccomp;
 pub(crate) type Program = Vec<u64>;
 
 const X86: &str = "SCMP_ARCH_X86";
+const ARM: &str = "SCMP_ARCH_ARM";
 
 fn invalid(reason: impl std::fmt::Display) -> Error {
     Error::InvalidSpec {
@@ -28,8 +32,8 @@ fn invalid(reason: impl std::fmt::Display) -> Error {
 pub(crate) fn compile(seccomp: &Seccomp, bounding: u64) -> Result<Vec<Program>> {
     match seccomp {
         Seccomp::Unconfined => Ok(Vec::new()),
-        Seccomp::RuntimeDefault => compile_profile(&default_profile(bounding), bounding),
-        Seccomp::Profile(json) => compile_profile(&serde_json::from_str(json).map_err(invalid)?, bounding),
+        Seccomp::RuntimeDefault => compile_profile(&default_profile(bounding), bounding, ARCH),
+        Seccomp::Profile(json) => compile_profile(&serde_json::from_str(json).map_err(invalid)?, bounding, ARCH),
     }
 }
 
@@ -86,7 +90,7 @@ impl Condition {
         };
         let is_native_arch = |arch: &String| {
             matches!(
-                (arch.as_str(), std::env::consts::ARCH),
+                (arch.as_str(), ARCH),
                 ("amd64" | "x32", "x86_64") | ("arm64", "aarch64")
             )
         };
@@ -111,7 +115,7 @@ fn action(name: &str, errno: Option<u32>) -> Result<SeccompAction> {
     })
 }
 
-fn compile_profile(profile: &Profile, bounding: u64) -> Result<Vec<Program>> {
+fn compile_profile(profile: &Profile, bounding: u64, machine: &str) -> Result<Vec<Program>> {
     let default = action(&profile.default_action, profile.default_errno_ret)?;
     // Every call named by a rule passes the first filter. Rules with an action other than "allow" then get their own
     // filters.
@@ -145,18 +149,18 @@ fn compile_profile(profile: &Profile, bounding: u64) -> Result<Vec<Program>> {
         .iter()
         .chain(profile.arch_map.iter().flatten().flat_map(|map| &map.sub_architectures))
         .flatten();
-    let with_i386 = cfg!(target_arch = "x86_64") && architectures.any(|name| name == X86);
+    // The machine's 32-bit architecture, if the profile allows it.
+    let compat = architectures.find_map(|name| match (machine, name.as_str()) {
+        ("x86_64", X86) => Some(filter::I386),
+        ("aarch64", ARM) => Some(filter::ARM),
+        _ => None,
+    });
     let mut programs = Vec::new();
     if default != SeccompAction::Allow {
-        programs.push(filter::build(
-            &listed_groups,
-            with_i386,
-            &default,
-            &SeccompAction::Allow,
-        )?);
+        programs.push(filter::build(&listed_groups, compat, &default, &SeccompAction::Allow)?);
     }
     for (act, groups) in groups_by_action {
-        programs.push(filter::build(&groups, with_i386, &SeccompAction::Allow, &act)?);
+        programs.push(filter::build(&groups, compat, &SeccompAction::Allow, &act)?);
     }
     Ok(programs)
 }
@@ -176,7 +180,7 @@ fn default_profile(bounding: u64) -> Profile {
         value_two,
         op: op.to_owned(),
     };
-    let allowed: Vec<&str> = [table::ALLOWED, table::ALLOWED_32]
+    let allowed: Vec<&str> = [table::ALLOWED, table::ALLOWED_32, table::ALLOWED_ARM]
         .into_iter()
         .flat_map(str::split_whitespace)
         .collect();
@@ -215,7 +219,7 @@ fn default_profile(bounding: u64) -> Profile {
     Profile {
         default_action: "SCMP_ACT_ERRNO".to_owned(),
         default_errno_ret: Some(1),
-        architectures: Some(vec![X86.to_owned()]),
+        architectures: Some(vec![X86.to_owned(), ARM.to_owned()]),
         arch_map: None,
         syscalls,
     }

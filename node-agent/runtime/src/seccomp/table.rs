@@ -39,6 +39,9 @@ pub(super) const ALLOWED_32: &str = "
     setresgid32 setresuid32 setreuid32 setuid32 sigprocmask sigreturn socketcall stat64 statfs64 timer_gettime64 timer_settime64
     timerfd_gettime64 timerfd_settime64 truncate64 ugetrlimit utimensat_time64 waitpid";
 
+/// The variants and additions that only 32-bit ARM has.
+pub(super) const ALLOWED_ARM: &str = "arm_fadvise64_64 arm_sync_file_range breakpoint cacheflush recv send set_tls";
+
 /// The system calls that each capability additionally allows.
 pub(super) const BY_CAPABILITY: &[(Capability, &[&str])] = &[
     (Capability::CAP_DAC_READ_SEARCH, &["open_by_handle_at"]),
