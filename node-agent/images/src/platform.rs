@@ -30,33 +30,27 @@ impl Platform {
         }
     }
 
-    /// Selects the manifest for this platform: the first match without a variant, otherwise the first match. On amd64,
-    /// a manifest for 386 is the fallback. An entry without a platform matches if it is the only entry.
+    /// Selects the manifest for this platform: the one with the oldest variant, which every processor runs. The
+    /// fallback is 386 on amd64, and the newest variant of arm on arm64. An entry without a platform matches if it is
+    /// the only entry.
     ///
     /// # Errors
     /// Returns [`StoreError::NoPlatform`] if no entry matches.
     pub fn choose<'a>(&self, index: &Digest, manifests: &'a [Descriptor]) -> Result<&'a Descriptor, StoreError> {
-        let candidates: Vec<&Descriptor> = manifests.iter().filter(|descriptor| self.matches(descriptor)).collect();
-        let has_no_variant = |descriptor: &&&Descriptor| {
-            descriptor
-                .platform()
-                .as_ref()
-                .is_none_or(|platform| platform.variant().is_none())
+        let built_for = |architecture| manifests.iter().filter(move |entry| self.matches(entry, architecture));
+        let variant = |entry: &&'a Descriptor| entry.platform().as_ref()?.variant().as_deref();
+        let fallback = || match self.architecture.as_str() {
+            "amd64" => built_for("386").next(),
+            "arm64" => built_for("arm")
+                .rev()
+                .max_by_key(|entry| variant(entry).unwrap_or("v7")),
+            _ => None,
         };
-        if let Some(chosen) = candidates.iter().find(has_no_variant).or(candidates.first()) {
+        if let Some(chosen) = built_for(self.architecture.as_str())
+            .min_by_key(variant)
+            .or_else(fallback)
+        {
             return Ok(chosen);
-        }
-        if self.architecture == "amd64" {
-            let fallback_platform = Self {
-                os: self.os.clone(),
-                architecture: "386".to_owned(),
-            };
-            if let Some(chosen) = manifests
-                .iter()
-                .find(|descriptor| fallback_platform.matches(descriptor))
-            {
-                return Ok(chosen);
-            }
         }
         if let [only] = manifests
             && only.platform().is_none()
@@ -77,9 +71,9 @@ impl Platform {
         })
     }
 
-    fn matches(&self, descriptor: &Descriptor) -> bool {
+    fn matches(&self, descriptor: &Descriptor, architecture: &str) -> bool {
         descriptor.platform().as_ref().is_some_and(|platform| {
-            platform.os().to_string() == self.os && platform.architecture().to_string() == self.architecture
+            platform.os().to_string() == self.os && platform.architecture().to_string() == architecture
         })
     }
 }
@@ -95,8 +89,9 @@ mod tests {
     use super::*;
 
     fn chosen_architecture(machine: &str, offered: &[&str]) -> Option<String> {
-        let descriptor = |architecture: &&str| {
-            let platform = serde_json::json!({"os": "linux", "architecture": architecture});
+        let descriptor = |name: &&str| {
+            let mut parts = name.split('/');
+            let platform = serde_json::json!({"os": "linux", "architecture": parts.next(), "variant": parts.next()});
             serde_json::from_value(
                 serde_json::json!({"mediaType": "a/b", "digest": Digest::of(b""), "size": 0, "platform": platform}),
             )
@@ -107,15 +102,15 @@ mod tests {
             os: "linux".to_owned(),
             architecture: machine.to_owned(),
         };
-        Some(
-            machine
-                .choose(&Digest::of(b""), &manifests)
-                .ok()?
-                .platform()
-                .as_ref()?
-                .architecture()
-                .to_string(),
-        )
+        let chosen = machine.choose(&Digest::of(b""), &manifests).ok()?;
+        Some(offered[manifests.iter().position(|entry| entry == chosen)?].to_owned())
+    }
+
+    #[test]
+    fn arm64_prefers_its_oldest_variant_and_falls_back_to_arm() {
+        let chosen = |offered| chosen_architecture("arm64", offered).unwrap();
+        assert_eq!(chosen(&["arm/v7", "arm64/v9", "arm64/v8.2", "arm64/v8"]), "arm64/v8");
+        assert_eq!(chosen(&["amd64", "arm/v6", "arm/v7", "arm/v5"]), "arm/v7");
     }
 
     #[test]
