@@ -83,7 +83,7 @@ pub fn install(instance: &Instance, token: Option<&JoinToken>) -> anyhow::Result
     // The unit reads the configuration file at each start, but ignores `init` in it.
     options.extend(config_file::has_set("init").then(|| "--init".to_owned()));
     let saves_token = !config_file::has_set("token") && !config_file::has_set("token-file");
-    if saves_token {
+    if saves_token && (token.is_some() || settings_file(role, "token").exists()) {
         options.push(format!("--token-file={}", settings_file(role, "token").display()));
     }
     write(
