@@ -34,6 +34,7 @@ pub async fn all(data_dir: &Path) -> Vec<Check> {
     }
     if matches!(crate::cluster::load(data_dir), Ok(Some(_))) {
         checks.extend(disk(data_dir));
+        checks.extend(kernel::memory_controller());
     }
     let api_result = match (ClusterMasters::find(data_dir).await, node) {
         (Ok(reach), _) => cluster(&reach, &mut checks).await,

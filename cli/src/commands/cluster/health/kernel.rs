@@ -71,8 +71,34 @@ pub(super) fn all(instance: &Instance) -> Vec<Check> {
             )
         }));
         checks.extend(configuration().map(|text| features(&text).for_subject("kernel features")));
+        checks.extend(memory_controller());
     }
     checks
+}
+
+/// Returns a failed check if the kernel was started without the memory controller, as a Raspberry Pi's is by default.
+pub fn memory_controller() -> Option<Check> {
+    let read = |path| read_to_string(path).unwrap_or_default();
+    let is_available =
+        read("/sys/fs/cgroup/cgroup.controllers").contains("memory") || Path::new("/sys/fs/cgroup/memory").exists();
+    (!is_available && disables_memory(&read("/proc/cmdline"), &read("/proc/cgroups"))).then(|| {
+        Outcome::failure(
+            "disabled at boot, so the memory of pods is neither limited nor measured",
+            "on a Raspberry Pi, append cgroup_enable=memory to the line in /boot/firmware/cmdline.txt; elsewhere, \
+             remove cgroup_disable=memory from the kernel's command line; then reboot",
+        )
+        .for_subject("memory cgroup")
+    })
+}
+
+/// Older Raspberry Pi kernels disable the controller without an option, and newer ones omit it from `/proc/cgroups`.
+fn disables_memory(command_line: &str, cgroups: &str) -> bool {
+    let is_marked = |line: &str| line.starts_with("memory\t") && line.ends_with("\t0");
+    cgroups.lines().any(is_marked)
+        || command_line
+            .split_whitespace()
+            .filter_map(|option| option.strip_prefix("cgroup_disable="))
+            .any(|controllers| controllers.split(',').any(|name| name == "memory"))
 }
 
 pub(super) fn sysctl(name: &str) -> Option<u64> {
@@ -216,6 +242,13 @@ mod tests {
     use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 
     use super::*;
+
+    #[test]
+    fn a_disabled_memory_controller_is_recognised() {
+        assert!(disables_memory("quiet cgroup_disable=pressure,memory\n", ""));
+        assert!(disables_memory("quiet", "memory\t0\t95\t0\n"));
+        assert!(!disables_memory("cgroup_disable=pressure", "memory\t0\t95\t1\n"));
+    }
 
     #[test]
     fn a_listener_conflicts_only_on_its_own_address() {

@@ -7,6 +7,7 @@ mod kernel;
 use std::path::PathBuf;
 
 use self::checks::Outcome;
+pub use self::kernel::memory_controller;
 
 /// Arguments of `health`.
 #[derive(clap::Args, Debug)]

@@ -211,6 +211,9 @@ impl Start {
             stop::stop(resumed, &SupervisorCommand::Down).await?;
         }
         crate::cluster::check::check(&topology)?;
+        if let Some(check) = super::health::memory_controller() {
+            eprintln!("{check}");
+        }
         crate::data_dir::prepare_for_containers(data_dir)?;
         if dir_lock.is_none() {
             *dir_lock = lock::acquire(data_dir)?;
