@@ -10,6 +10,8 @@
 #
 # Environment:
 #   CXX              C++ compiler (default: clang++ if it works, otherwise g++)
+#   ROCKSDB_MACHINE  processor to build for, as `uname -m` names it (default: this machine's)
+#   ROCKSDB_LEVEL    optimisation option (default: -O2)
 #   TRIERARCH_CACHE  cache directory for the library (default: ~/.cache/trierarch)
 set -euo pipefail
 shopt -s extglob
@@ -24,7 +26,12 @@ flags=(-std=c++20 -DNDEBUG -fPIC -fvisibility=hidden -ffunction-sections -fdata-
   -include cstdint -DHAVE_ALIGNED_NEW -DHAVE_UINT128_EXTENSION -DLZ4=1 -DOS_LINUX
   -DROCKSDB_PLATFORM_POSIX -DROCKSDB_LIB_IO_POSIX -DROCKSDB_SCHED_GETCPU_PRESENT -DROCKSDB_AUXV_GETAUXVAL_PRESENT
   -DROCKSDB_FALLOCATE_PRESENT -DROCKSDB_RANGESYNC_PRESENT)
-[ "$(uname -m)" != x86_64 ] || flags+=(-march=x86-64-v2)
+machine=${ROCKSDB_MACHINE:-$(uname -m)}
+case $machine in
+  x86_64) flags+=(-march=x86-64-v2) ;;
+  aarch64) flags+=(-march=armv8-a) ;; # a Raspberry Pi 4 has neither the LSE nor the cryptography extension
+esac
+cross=; [ "$machine" = "$(uname -m)" ] || cross=$machine-linux-gnu-
 
 # unit_of FILE: prints the translation unit that a source file belongs to. Two units are special:
 # - `unused` is not compiled. The linker drops the C API functions that refer to it. If the store starts to call one of
@@ -48,11 +55,11 @@ unit_of() {
 # The linker keeps the first copy of an inline function that several units contain, so the unoptimised `cold` is last.
 units=(db db_impl table base cold)
 
-stamp=$(printf '%s\n' "$version" "${CXX:-}" "${flags[@]}" "$(declare -f unit_of)" | sha256sum | cut -c1-12)
+stamp=$(printf '%s\n' "$version" "${CXX:-}${ROCKSDB_LEVEL:-}" "${flags[@]}" "$(declare -f unit_of)" | sha256sum | cut -c1-12)
 archive_dir=${TRIERARCH_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/trierarch}/rocksdb-$version-$stamp
 
 build() {
-  local registry source lz4 file compiler=${CXX:-g++}
+  local registry source lz4 file compiler=("${CXX:-${cross}g++}") clang=(clang++ ${cross:+"--target=${cross%-}"})
   cargo fetch --quiet
   registry=${CARGO_HOME:-$HOME/.cargo}/registry/src
   source=$(echo "$registry"/*/"librocksdb-sys-$version")
@@ -62,7 +69,7 @@ build() {
   [ -f "$lz4/lz4.h" ] || die "cannot find lz4.h in $registry"
   work=$(mktemp -d); trap 'rm -rf "${work:-}"' EXIT
   # Prefer clang, which compiles faster than g++, if it can parse the installed C++ standard library.
-  if [ -z "${CXX:-}" ] && clang++ -std=c++20 -fsyntax-only -include chrono -include memory -x c++ /dev/null 2>/dev/null; then compiler=clang++; fi
+  if [ -z "${CXX:-}" ] && "${clang[@]}" -std=c++20 -fsyntax-only -include chrono -include memory -x c++ /dev/null 2>/dev/null; then compiler=("${clang[@]}"); fi
   while read -r file; do
     echo "#include \"rocksdb/$file\"" >>"$work/$(unit_of "$file").cc"
   done < <(grep . "$source/rocksdb_lib_sources.txt")
@@ -71,13 +78,13 @@ build() {
   printf '%s\n' "${units[@]/#/$work/}" |
     xargs -P "$(nproc)" -I{} sh -c '
       unit=$1; shift
-      case $unit in */cold) level=-O0 ;; *) level=-O2 ;; esac
+      case $unit in */cold) level=-O0 ;; *) level=${ROCKSDB_LEVEL:--O2} ;; esac
       GLIBC_TUNABLES=glibc.malloc.hugetlb=1 "$@" $level -c "$unit.cc" -o "$unit.o" || exit 255
       echo "rocksdb.sh: compiled ${unit##*/}" >&2' sh {} \
-      "$compiler" "${flags[@]}" -I"$source" -I"$source/rocksdb/include" -I"$source/rocksdb" -I"$lz4"
+      "${compiler[@]}" "${flags[@]}" -I"$source" -I"$source/rocksdb/include" -I"$source/rocksdb" -I"$lz4"
   mkdir -p "$archive_dir"
   # Merge the units into one object to preserve their order. The linker would load archive members as it needs them.
-  (cd "$work" && ld -r -o rocksdb.o "${units[@]/%/.o}" && ar crs librocksdb.a rocksdb.o)
+  (cd "$work" && "${cross}ld" -r -o rocksdb.o "${units[@]/%/.o}" && "${cross}ar" crs librocksdb.a rocksdb.o)
   mv "$work/librocksdb.a" "$archive_dir/librocksdb.a"
 }
 

@@ -173,7 +173,7 @@ fn client_version() -> Value {
         .split_once('.')
         .unwrap_or(("1", "37"));
     json!({"major": major, "minor": minor.split('.').next().unwrap_or_default(), "gitVersion": trierarch_api::VERSION, "gitTreeState": "clean",
-        "compiler": "rustc", "platform": format!("linux/{}", if cfg!(target_arch = "x86_64") { "amd64" } else { std::env::consts::ARCH })})
+        "compiler": "rustc", "platform": format!("linux/{}", std::env::consts::ARCH.replace("x86_64", "amd64").replace("aarch64", "arm64"))})
 }
 
 /// Prints the client and server versions. If `session` is `None`, prints only the client version.
