@@ -7,12 +7,14 @@
 //!
 //! Environment variables: `TRIERARCH_BINARY` (the binary under test) and `TRIERARCH_OLDER` (the binary of an earlier
 //! release; if set, the upgrade from that release is tested instead). The first release runs no pods on a disk with
-//! less than 10% free space.
+//! less than 10% free space. With the argument `--rollout`, `trierarch machines upgrade` does the upgrade, which needs
+//! the second release or a later one.
 
 #![allow(clippy::print_stdout, reason = "a test runner prints its results")]
 
 mod changes;
 mod lan;
+mod rollout;
 mod shutdown;
 mod upgrade;
 
@@ -75,7 +77,12 @@ fn main() -> Result<ExitCode> {
         succeed(Command::new("mount").args(["-t", "tmpfs", "none", "/run"]))?;
         succeed(&mut machine(&["lan"]))?;
         let (mut steps, mut no_failure_yet) = (Steps::with_filter(Lan::default(), None), true);
-        for (name, step) in if older.is_some() { upgrade::STEPS } else { STEPS } {
+        let chosen = match older {
+            Some(_) if std::env::args().any(|word| word == "--rollout") => rollout::STEPS,
+            Some(_) => upgrade::STEPS,
+            None => STEPS,
+        };
+        for (name, step) in chosen {
             steps.step(name, |lan| {
                 ensure!(
                     no_failure_yet,
@@ -104,6 +111,7 @@ fn main() -> Result<ExitCode> {
         .args(["--net", "--pid", "--fork", "--kill-child", "--mount-proc"])
         .arg(std::env::current_exe()?)
         .arg(INSIDE)
+        .args(std::env::args().skip(1))
         .status()?;
     until("all machines to stop", TIMEOUT, || succeed(&mut machine(&["clean"])))?;
     Ok(if status.success() {
