@@ -41,7 +41,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "volume",
         ],
     ),
-    ("Other", &["completion"]),
+    ("Other", &["envtest", "completion"]),
 ];
 
 /// Replaces the flat list of commands in the help of `program` by the groups.

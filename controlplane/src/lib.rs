@@ -17,6 +17,7 @@ mod deprecated;
 pub mod disaster;
 pub mod encryption;
 pub mod endpoints;
+pub mod envtest;
 mod extension_servers;
 pub mod identity;
 pub mod join;

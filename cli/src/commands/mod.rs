@@ -3,6 +3,7 @@
 pub mod audit;
 pub mod cluster;
 pub mod container;
+pub mod envtest;
 pub mod image;
 pub mod internal;
 pub mod machine;

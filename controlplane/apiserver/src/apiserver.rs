@@ -37,6 +37,8 @@ pub struct ApiServer {
     pub(crate) store: Store,
     pub(crate) registry: Arc<Registry>,
     pub(crate) settings: Settings,
+    /// Set only in a test fixture.
+    pub(crate) bare: std::sync::OnceLock<crate::bare::Bare>,
     pub(crate) tokens: TokenKeys,
     pub(crate) client_cas: Authorities,
     pub(crate) fairness: Fairness,
@@ -98,6 +100,7 @@ impl ApiServer {
             initial_events: InitialEventCache::default(),
             watch_throttle: Mutex::new(WatchThrottle::new(clock::monotonic())),
             webhooks: Pool::default(),
+            bare: std::sync::OnceLock::new(),
             stopping: CancellationToken::new(),
             store,
             registry,

@@ -19,6 +19,7 @@ pub mod apiserver;
 pub mod audit;
 pub mod authenticate;
 pub mod authorize;
+pub mod bare;
 pub mod clock;
 pub mod config;
 mod deprecated;

@@ -10,6 +10,7 @@ use trierarch_api::{ApiError, GroupResource, Kind, Object, ObjectKey, SigningReq
 
 use crate::apiserver::ApiServer;
 use crate::authenticate::identity::MASTERS;
+use crate::bare;
 pub use crate::deprecated::pipeline_admit::*;
 use crate::pipeline::{Ctx, certificates, metadata, node_restriction, pod_admission, role_escalation};
 use crate::storage::view::StoreSnapshot;
@@ -69,21 +70,25 @@ pub async fn mutate_create(
     object: &mut Value,
 ) -> Result<(), ApiError> {
     if is_resource(kind, "", "pods") {
-        pod_admission::service_account(server, snapshot, ctx, object).await?;
+        if server.runs_plugin(bare::SERVICE_ACCOUNT) {
+            pod_admission::service_account(server, snapshot, ctx, object).await?;
+        }
         limit_range::fill(snapshot, object);
-        pod_admission::tolerations(object, server.settings.toleration_seconds);
-    } else if is_resource(kind, "", "nodes") {
+        if server.runs_plugin(bare::TOLERATIONS) {
+            pod_admission::tolerations(object, server.settings.toleration_seconds);
+        }
+    } else if is_resource(kind, "", "nodes") && server.runs_plugin(bare::NODE_TAINTS) {
         taint_not_ready(object);
     } else if is_resource(kind, "", "namespaces") {
         let name = metadata::text(object, "name").to_owned();
         set_label(object, "kubernetes.io/metadata.name", &name);
     } else if is_resource(kind, "certificates.k8s.io", "certificatesigningrequests") {
         set_csr_user(ctx, object);
-    } else if kind.is(&volumes::CLAIMS) {
+    } else if kind.is(&volumes::CLAIMS) && server.runs_plugin(bare::STORAGE_PROTECTION) {
         add_protection_finalizer(object, volumes::CLAIM_PROTECTION);
-    } else if kind.is(&volumes::VOLUMES) {
+    } else if kind.is(&volumes::VOLUMES) && server.runs_plugin(bare::STORAGE_PROTECTION) {
         add_protection_finalizer(object, volumes::VOLUME_PROTECTION);
-    } else if kind.is(&volumes::ATTRIBUTES_CLASSES) {
+    } else if kind.is(&volumes::ATTRIBUTES_CLASSES) && server.runs_plugin(bare::STORAGE_PROTECTION) {
         add_protection_finalizer(object, volumes::ATTRIBUTES_CLASS_PROTECTION);
     }
     classes::apply(snapshot, kind, object)

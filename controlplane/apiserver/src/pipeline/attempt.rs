@@ -62,15 +62,19 @@ impl<'a> Attempt<'a> {
         }
         kind.fill(&mut object);
         // This comes first, because the next step removes some of these fields.
-        for warning in ignored_fields::warnings(kind, &object, &Value::Null) {
-            ctx.warn(warning);
+        if !server.is_bare() {
+            for warning in ignored_fields::warnings(kind, &object, &Value::Null) {
+                ctx.warn(warning);
+            }
         }
         trierarch_api::kinds::gated::drop_fields(kind, &mut object, &Value::Null);
         (kind.rules.prepare_create)(&mut object, &ctx.facts());
         let mut extra_ops = service_ip::on_create(snapshot, &server.settings, kind, &mut object)?;
         extra_ops.guards.extend(self.write_snapshot.guard());
         self.add_definition_ops(&mut object, &Value::Null, &mut extra_ops)?;
-        claims::record(snapshot, kind, &mut object, &Value::Null);
+        if !server.is_bare() {
+            claims::record(snapshot, kind, &mut object, &Value::Null);
+        }
         convert::finish(kind, &mut object);
 
         if let Err(error) = self.validate(&object, None, None).await
@@ -81,8 +85,10 @@ impl<'a> Attempt<'a> {
         for warning in (kind.rules.warnings)(&object) {
             ctx.warn(warning);
         }
-        for warning in claims::warnings(snapshot, kind, &object) {
-            ctx.warn(warning);
+        if !server.is_bare() {
+            for warning in claims::warnings(snapshot, kind, &object) {
+                ctx.warn(warning);
+            }
         }
         server
             .with_external(|| admit::validate_create(server, snapshot, ctx, kind, &object))
@@ -91,7 +97,8 @@ impl<'a> Attempt<'a> {
             review.validate(&object, &Value::Null).await?;
         }
         // Kubernetes' storage raises this error, so those of validation and admission come first.
-        if has_version {
+        // A dry run never reaches the storage.
+        if has_version && !ctx.dry_run {
             return Err(ApiError::unknown(
                 "resourceVersion should not be set on objects to be created",
             ));
@@ -150,10 +157,11 @@ impl<'a> Attempt<'a> {
             && kind.group.is_empty()
             && kind.plural == "pods"
             && new["spec"]["tolerations"] != old_value["spec"]["tolerations"]
+            && server.runs_plugin(crate::bare::TOLERATIONS)
         {
             super::pod_admission::tolerations(&mut new, server.settings.toleration_seconds);
         }
-        if sub != Some(Subresource::Status) {
+        if sub != Some(Subresource::Status) && !server.is_bare() {
             for warning in ignored_fields::warnings(kind, &new, &old_value) {
                 ctx.warn(warning);
             }
@@ -169,7 +177,9 @@ impl<'a> Attempt<'a> {
         };
         extra_ops.guards.extend(self.write_snapshot.guard());
         self.add_definition_ops(&mut new, &old_value, &mut extra_ops)?;
-        claims::record(snapshot, kind, &mut new, &old_value);
+        if !server.is_bare() {
+            claims::record(snapshot, kind, &mut new, &old_value);
+        }
         decode::normalise_change(kind, &mut new, &old_value);
 
         self.validate(&new, Some(&old_value), sub).await?;
@@ -181,7 +191,7 @@ impl<'a> Attempt<'a> {
         } {
             ctx.warn(warning);
         }
-        if sub.is_none() {
+        if sub.is_none() && !server.is_bare() {
             for warning in claims::warnings(snapshot, kind, &new) {
                 ctx.warn(warning);
             }

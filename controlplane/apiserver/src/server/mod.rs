@@ -77,14 +77,28 @@ pub fn serve_with_handover(
     store: Store,
     registry: Arc<Registry>,
 ) -> Result<ServerHandle, SetupError> {
-    let workers = config.settings.workers.max(1);
     raise_file_limit();
     if handover.is_some() {
         // a connection passed this way uses two file descriptors
         config.settings.connections_max = config.settings.connections_max.min(files_for_connections() / 2);
     }
     let api = ApiServer::new(config.settings, store, registry)?;
-    let parts = (Arc::clone(&api), config.tls, config.extra);
+    serve_existing(api, &config.listeners, handover, config.tls, config.extra)
+}
+
+/// Starts to serve connections for a server that the caller has already used in process.
+///
+/// # Errors
+/// Returns [`SetupError`] if a socket is unusable.
+pub fn serve_existing(
+    api: Arc<ApiServer>,
+    listeners: &[Arc<std::net::TcpListener>],
+    handover: Option<UnixListener>,
+    tls: Arc<ArcSwap<rustls::ServerConfig>>,
+    extra: Option<Extra>,
+) -> Result<ServerHandle, SetupError> {
+    let workers = api.settings.workers.max(1);
+    let parts = (Arc::clone(&api), tls, extra);
     let mut addresses = Vec::new();
     // actix's limit is disabled: connections are limited after they are accepted, based on the client's identity
     let mut builder = Server::build()
@@ -92,7 +106,7 @@ pub fn serve_with_handover(
         .disable_signals()
         .shutdown_timeout(DRAIN_SECONDS)
         .max_concurrent_connections(usize::MAX >> 8);
-    for listener in &config.listeners {
+    for listener in listeners {
         let (listener, parts) = (listener.try_clone()?, parts.clone());
         addresses.push(listener.local_addr()?);
         builder = builder.listen("api", listener, move || service(parts.clone(), connection::serve))?;
@@ -134,7 +148,7 @@ fn service<S: 'static, F: Future<Output = ()> + 'static>(
 
 /// Raises the soft limit on open files to the hard limit, because each connection needs a file descriptor. The low
 /// default exists for programs that use select(2).
-fn raise_file_limit() {
+pub fn raise_file_limit() {
     let raised = getrlimit(Resource::RLIMIT_NOFILE).and_then(|(soft, hard)| {
         if soft < hard {
             setrlimit(Resource::RLIMIT_NOFILE, hard, hard)

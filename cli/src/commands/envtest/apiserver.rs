@@ -1,0 +1,205 @@
+//! The fixture's `kube-apiserver`: translates kube-apiserver's flags into the configuration of a test master.
+
+use std::ffi::OsString;
+use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::ops::RangeInclusive;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, ensure};
+use trierarch_controlplane::envtest::{self, Bare, Config, OPTIONAL_PLUGINS};
+use trierarch_network::Cidr;
+
+use super::process::{self, Parent};
+use super::{Components, FLAGS_FILE, etcd, flags};
+use crate::machine::audit::AuditOptions;
+use crate::machine::external_auth::ExternalAuthArgs;
+
+/// Flags for logging and tuning, and for features whose absence a test notices by itself.
+const IGNORED: &str = "v vmodule log- logging-format logtostderr alsologtostderr profiling contention-profiling \
+    feature-gates runtime-config advertise-address external-hostname endpoint-reconciler-type max-requests-inflight \
+    max-mutating-requests-inflight enable-priority-and-fairness request-timeout min-request-timeout watch-cache \
+    watch-cache-sizes storage- shutdown- kubelet- etcd-prefix etcd-compaction-interval event-ttl goaway-chance \
+    enable-aggregator-routing enable-bootstrap-token-auth insecure-bind-address";
+/// The admission plug-ins that always run.
+const FIXED_PLUGINS: &str = "NamespaceLifecycle LimitRanger ResourceQuota Priority PodSecurity RuntimeClass \
+    DefaultStorageClass DefaultIngressClass PersistentVolumeClaimResize NodeRestriction CertificateApproval \
+    CertificateSigning CertificateSubjectRestriction ClusterTrustBundleAttest MutatingAdmissionWebhook \
+    ValidatingAdmissionWebhook MutatingAdmissionPolicy ValidatingAdmissionPolicy";
+
+/// Stands in for kube-apiserver in `trierarch envtest`.
+#[derive(clap::Parser)]
+#[command(version, args_override_self = true)]
+struct Flags {
+    #[command(flatten)]
+    components: Components,
+    /// URL of the etcd of trierarch envtest
+    #[arg(long, value_parser = flags::loopback_url)]
+    etcd_servers: SocketAddr,
+    /// Loopback address to listen on
+    #[arg(long, default_value = "127.0.0.1", value_parser = flags::loopback)]
+    bind_address: IpAddr,
+    /// Port to listen on
+    #[arg(long, default_value_t = 6443)]
+    secure_port: u16,
+    /// Directory that contains apiserver.crt and apiserver.key
+    #[arg(long, default_value = ".")]
+    cert_dir: PathBuf,
+    /// Serving certificate, instead of apiserver.crt
+    #[arg(long)]
+    tls_cert_file: Option<PathBuf>,
+    /// Serving key, instead of apiserver.key
+    #[arg(long)]
+    tls_private_key_file: Option<PathBuf>,
+    /// CAs of the client certificates
+    #[arg(long)]
+    client_ca_file: Option<PathBuf>,
+    /// Key that signs and verifies service account tokens
+    #[arg(long)]
+    service_account_signing_key_file: Option<PathBuf>,
+    /// Issuer of service account tokens
+    #[arg(long, default_value = "https://kubernetes.default.svc")]
+    service_account_issuer: String,
+    /// Audiences of the API server [default: the issuer]
+    #[arg(long, value_delimiter = ',')]
+    api_audiences: Vec<String>,
+    /// IPv4 range for Services
+    #[arg(long, default_value = "10.0.0.0/24")]
+    service_cluster_ip_range: Cidr,
+    /// Range of node ports
+    #[arg(long, default_value = "30000-32767", value_parser = port_range)]
+    service_node_port_range: RangeInclusive<u16>,
+    /// Authorizers; Node and RBAC always run
+    #[arg(long, value_delimiter = ',', value_parser = ["RBAC", "Node", "Webhook", "AlwaysAllow"])]
+    authorization_mode: Vec<String>,
+    /// Admission plug-ins that must run
+    #[arg(long, value_delimiter = ',', value_parser = enabled_plugin)]
+    enable_admission_plugins: Vec<String>,
+    /// Admission plug-ins that must not run
+    #[arg(long, value_delimiter = ',', value_parser = disabled_plugin)]
+    disable_admission_plugins: Vec<String>,
+    #[arg(long = "service-account-key-file", hide = true)]
+    _verification_key: Option<PathBuf>,
+    #[arg(long = "allow-privileged", hide = true, num_args = 0..=1, value_parser = ["true"])]
+    _privileged: Option<String>,
+    #[arg(long = "anonymous-auth", hide = true, num_args = 0..=1, value_parser = ["true"])]
+    _anonymous: Option<String>,
+    #[arg(long = "insecure-port", hide = true, value_parser = ["0"])]
+    _insecure_port: Option<String>,
+    #[command(flatten)]
+    external_auth: ExternalAuthArgs,
+    #[command(flatten)]
+    audit: AuditOptions,
+}
+
+fn port_range(text: &str) -> Result<RangeInclusive<u16>, &'static str> {
+    let range = text
+        .split_once('-')
+        .and_then(|(first, last)| Some(first.parse().ok()?..=last.parse().ok()?));
+    range
+        .filter(|range| !range.is_empty())
+        .ok_or("expected a range such as 30000-32767")
+}
+
+fn enabled_plugin(name: &str) -> Result<String, &'static str> {
+    let exists = disabled_plugin(name).is_ok() || FIXED_PLUGINS.split(' ').any(|fixed| fixed == name);
+    exists
+        .then(|| name.to_owned())
+        .ok_or("Trierarch does not have this plug-in")
+}
+
+fn disabled_plugin(name: &str) -> Result<String, String> {
+    let is_optional = name.is_empty() || OPTIONAL_PLUGINS.contains(&name);
+    is_optional
+        .then(|| name.to_owned())
+        .ok_or_else(|| format!("only {} can be disabled", OPTIONAL_PLUGINS.join(", ")))
+}
+
+fn read(path: impl AsRef<Path>) -> anyhow::Result<String> {
+    trierarch_console::text_file::read(&path).with_context(|| format!("cannot read {}", path.as_ref().display()))
+}
+
+/// Inserts the flags that `trierarch envtest` stored next to the link, so that the command line overrides them.
+fn with_stored_flags(words: &[OsString]) -> anyhow::Result<Vec<OsString>> {
+    let mut link = PathBuf::from(&words[0]);
+    if link.components().count() == 1 {
+        let path = std::env::var_os("PATH").unwrap_or_default();
+        let found = std::env::split_paths(&path)
+            .map(|dir| dir.join(&link))
+            .find(|path| path.exists());
+        link = found.unwrap_or(link);
+    }
+    let (file, mut words) = (link.with_file_name(FLAGS_FILE), words.to_vec());
+    if file.exists() {
+        words.splice(1..1, read(file)?.lines().map(OsString::from));
+    }
+    Ok(words)
+}
+
+pub fn run(words: &[OsString], parent: Parent) -> anyhow::Result<()> {
+    let flags: Flags = flags::parse(&with_stored_flags(words)?, IGNORED);
+    let cert_dir = flags.cert_dir.clone();
+    let outcome = serve(flags, parent);
+    parent.remove_abandoned(&cert_dir);
+    outcome
+}
+
+fn serve(flags: Flags, parent: Parent) -> anyhow::Result<()> {
+    let address = SocketAddr::new(flags.bind_address, flags.secure_port);
+    let listener = TcpListener::bind(address).with_context(|| format!("cannot listen on {address}"))?;
+    let _installed = trierarch_tls::provider().install_default();
+    if let Err(error) = process::skip_disk_syncs() {
+        tracing::warn!(%error, "Could not turn off disk syncs, so writes are slower");
+    }
+    let dir =
+        etcd::data_dir(flags.etcd_servers).with_context(|| format!("cannot use the etcd at {}", flags.etcd_servers))?;
+    let lock = std::fs::File::open(&dir).with_context(|| format!("cannot open {}", dir.display()))?;
+    ensure!(
+        lock.metadata()?.uid() == nix::unistd::geteuid().as_raw(),
+        "{} belongs to another user",
+        dir.display()
+    );
+    let is_taken = matches!(lock.try_lock(), Err(std::fs::TryLockError::WouldBlock));
+    ensure!(
+        !is_taken,
+        "another kube-apiserver uses this etcd, and the test fixture supports only one"
+    );
+    actix_rt::System::new().block_on(async {
+        let (config, stopped) = (flags.into_config(&dir)?, parent.stopped()?);
+        Box::pin(envtest::serve(listener, config, stopped)).await
+    })
+}
+
+impl Flags {
+    fn into_config(mut self, dir: &Path) -> anyhow::Result<Config> {
+        self.disable_admission_plugins
+            .retain(|name| !self.enable_admission_plugins.contains(name));
+        if self.api_audiences.is_empty() {
+            self.api_audiences.push(self.service_account_issuer.clone());
+        }
+        let audit = self.audit.files().next().map(|_| self.audit.load(dir, false));
+        Ok(Config {
+            store_dir: dir.join("trierarch"),
+            certificate_pem: read(self.tls_cert_file.unwrap_or(self.cert_dir.join("apiserver.crt")))?,
+            key_pem: read(self.tls_private_key_file.unwrap_or(self.cert_dir.join("apiserver.key")))?,
+            client_ca_pem: self.client_ca_file.map(read).transpose()?.unwrap_or_default(),
+            signing_key_pem: self.service_account_signing_key_file.map(read).transpose()?,
+            issuer: self.service_account_issuer,
+            audiences: self.api_audiences,
+            service_cidr: (
+                self.service_cluster_ip_range.address(),
+                self.service_cluster_ip_range.prefix(),
+            ),
+            node_ports: self.service_node_port_range,
+            bare: Bare {
+                disabled_plugins: self.disable_admission_plugins,
+                always_allow: self.authorization_mode.iter().any(|mode| mode == "AlwaysAllow"),
+            },
+            external: self.external_auth.load("cluster.local")?,
+            audit: audit.transpose()?.unwrap_or_default(),
+            controllers: self.components.controllers == Some(true),
+            scheduler: self.components.scheduler.unwrap_or(self.components.nodes > 0),
+            nodes: self.components.nodes,
+        })
+    }
+}
