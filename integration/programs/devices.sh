@@ -41,7 +41,7 @@ test_devices() {
   expect 'a pod gets the mount and the CDI device' 'CDI-Dev-1 /tmp/Dev-1' kubectl logs first
   expect 'its status has the health of the device' 'health: Healthy' kubectl get pod first -o yaml
 
-  agent=$(pgrep -f " agent .*$PWD/data/nodes/n1")
+  agent=$(pgrep -of "^[^ ]* agent .*$PWD/data/nodes/n1")
   kill -KILL "$agent"
   device_pod second
   expect 'a new agent gives out the other device' 'CDI-Dev-2 /tmp/Dev-2' kubectl logs second
