@@ -12,7 +12,7 @@ use crate::action::{Action, Plan, Reports};
 use crate::cluster::Cluster;
 use crate::events::Recorder;
 
-const DELETES_IN_FLIGHT: usize = 64;
+const WRITES_IN_FLIGHT: usize = 64;
 const CREATE_RETRIES_MAX: u32 = 20;
 const CREATE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -87,10 +87,34 @@ async fn perform_actions(cluster: &Arc<dyn Cluster>, recorder: &Recorder, action
                         }
                         outcome_of(Step::Delete, ignore_not_found(result.map(|_| ())))
                     })
-                    .buffer_unordered(DELETES_IN_FLIGHT)
+                    .buffer_unordered(WRITES_IN_FLIGHT)
                     .collect()
                     .await;
                 worst(outcomes)
+            }
+            // Subnets for many nodes: a conflict on one node must not hold up the others.
+            Action::Patch { .. } if assigns_subnet(&action) && actions.peek().is_some_and(assigns_subnet) => {
+                let patches = Vec::from_iter(
+                    [action]
+                        .into_iter()
+                        .chain(std::iter::from_fn(|| actions.next_if(assigns_subnet))),
+                );
+                let outcomes = stream::iter(patches).map(|action| async move {
+                    let Action::Patch {
+                        key,
+                        kind,
+                        patch,
+                        subresource,
+                    } = action
+                    else {
+                        return Outcome::Done;
+                    };
+                    outcome_of(
+                        Step::Write,
+                        ignore_not_found(cluster.patch(&key, kind, patch, subresource).await.map(drop)),
+                    )
+                });
+                worst(outcomes.buffer_unordered(WRITES_IN_FLIGHT).collect().await)
             }
             Action::Update { key, object } => outcome_of(
                 Step::Write,
@@ -119,6 +143,10 @@ async fn perform_actions(cluster: &Arc<dyn Cluster>, recorder: &Recorder, action
         }
     }
     Outcome::Done
+}
+
+fn assigns_subnet(action: &Action) -> bool {
+    matches!(action, Action::Patch { patch, .. } if patch["spec"]["podCIDR"].is_string())
 }
 
 /// Creates objects in batches of 1, 2, 4, ... (slow start). If all creates would be rejected, for example by a quota,

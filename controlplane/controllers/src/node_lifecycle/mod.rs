@@ -68,9 +68,7 @@ impl NodeLifecycle {
     /// agent does.
     fn grace_of(&self, node: &Object, view: &dyn Snapshot) -> Duration {
         if self.runs_our_agent(node) {
-            // The agents of a large cluster renew less often while they are not pinged.
-            let nodes = index::count(view, &NODES, Tag::Node).unwrap_or(0);
-            return self.grace.max(trierarch_api::ping::fallback_interval(nodes) * 5 / 2);
+            return self.grace.max(fallback_interval(view) * 5 / 2);
         }
         let lease = view.get(&LEASES, LEASE_NAMESPACE, &node.name);
         let declared = lease
@@ -104,7 +102,7 @@ impl NodeLifecycle {
         {
             *blackout_at = Some(context.now);
         }
-        blackout_at.is_some_and(|at| context.now < at + RECONNECT_WITHIN)
+        blackout_at.is_some_and(|at| context.now < at + RECONNECT_WITHIN + fallback_interval(context.view))
     }
 }
 
@@ -123,6 +121,11 @@ impl EvictionsStop {
         }
         cache.0
     }
+}
+
+/// Returns how long the agents of a cluster of this size may wait between renewals while they are not pinged.
+pub(crate) fn fallback_interval(view: &dyn Snapshot) -> Duration {
+    trierarch_api::ping::fallback_interval(index::count(view, &NODES, Tag::Node).unwrap_or(0))
 }
 
 /// Returns whether the node itself wrote this update, that is, whether the `lastHeartbeatTime` of its `Ready` condition
@@ -199,6 +202,9 @@ impl Controller for NodeLifecycle {
         let silent = silent_for >= Some(grace);
         let runs_without_api = self.liveness.runs_without_api(&key.name, self.grace, context.now);
         let may_be_leader_fault = self.liveness.was_leader_stalled(context.now)
+            || self
+                .liveness
+                .was_leader_stalled(context.now - fallback_interval(context.view))
             || self.liveness.is_reconnecting(&key.name, context.now)
             || (runs_without_api && silent_for < Some(KUBERNETES_GRACE));
         if silent && may_be_leader_fault {

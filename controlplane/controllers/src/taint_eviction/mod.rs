@@ -14,6 +14,7 @@ use crate::action::{Action, Plan, Report, Reports};
 use crate::cluster::{DeleteOptions, PatchKind};
 use crate::events::seconds;
 use crate::node_facts::NodeFacts;
+use crate::node_lifecycle::fallback_interval;
 use crate::node_lifecycle::{EvictionsStop, NOT_READY, NodeLiveness, RECONNECT_WITHIN, UNREACHABLE};
 use crate::pod_facts::{is_ready, time};
 use crate::resources::{NODES, PODS};
@@ -101,7 +102,8 @@ impl Controller for AfterReconnect {
             key,
             context,
             &self.evictions_stop,
-            context.now < self.elected_at + RECONNECT_WITHIN || self.liveness.was_leader_stalled(context.now),
+            context.now < self.elected_at + RECONNECT_WITHIN + crate::node_lifecycle::fallback_interval(context.view)
+                || self.liveness.was_leader_stalled(context.now),
         )
     }
 }
