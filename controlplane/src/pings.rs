@@ -46,7 +46,12 @@ pub(crate) async fn ping_nodes(
     let (mut connections, mut connecting) = (HashMap::<String, PingConnection<Stream>>::new(), JoinSet::new());
     let (mut round, mut next_scan) = (*rounds.borrow_and_update(), 0);
     let (connect_slots, mut next_poll) = (Arc::new(Semaphore::new(CONNECTS_MAX)), None);
+    let mut known_nodes = 0;
     loop {
+        // Until a new node is pinged, it depends on its Lease, which a busy API may not renew in time.
+        if liveness.known_nodes() != known_nodes {
+            (known_nodes, next_scan) = (liveness.known_nodes(), next_scan.min(round + 1));
+        }
         if round >= next_scan && connecting.is_empty() {
             next_scan = round + ping::PER_RENEWAL;
             let nodes = cluster.snapshot().list(&NODES, None);

@@ -117,6 +117,11 @@ impl NodeLiveness {
         }
     }
 
+    /// Returns the number of nodes from which this leader has had a heartbeat.
+    pub fn known_nodes(&self) -> usize {
+        self.state.lock().heartbeats.len()
+    }
+
     pub(crate) fn now(&self) -> Timestamp {
         (self.clock)()
     }

@@ -102,7 +102,7 @@ impl Controller for AfterReconnect {
             key,
             context,
             &self.evictions_stop,
-            context.now < self.elected_at + RECONNECT_WITHIN + crate::node_lifecycle::fallback_interval(context.view)
+            context.now < self.elected_at + RECONNECT_WITHIN + fallback_interval(context.view)
                 || self.liveness.was_leader_stalled(context.now),
         )
     }
