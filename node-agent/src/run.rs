@@ -158,7 +158,7 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
         let pods = static_pods::start(Arc::clone(&context), pods).await;
         let listener = crate::streaming::server::bind(&config).await?;
         let tasks = vec![
-            Task::spawn(crate::node::pods_cgroup::enforce(Arc::clone(&context.node), machine)),
+            Task::spawn(crate::kubelet::pods_cgroup::enforce(Arc::clone(&context.node), machine)),
             Task::spawn(run_node(Arc::clone(&context), network_up)),
             Task::spawn(crate::streaming::server::serve(
                 Arc::clone(&context.storage),

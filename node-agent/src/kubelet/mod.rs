@@ -9,6 +9,7 @@ pub mod context;
 pub mod decide;
 pub mod effects;
 pub mod messages;
+pub(crate) mod pods_cgroup;
 pub mod spec;
 pub(crate) mod static_pods;
 #[cfg(test)]

@@ -8,7 +8,6 @@ pub mod lease;
 pub(crate) mod masters;
 pub(crate) mod name;
 pub(crate) mod pings;
-pub(crate) mod pods_cgroup;
 pub mod reserves;
 pub(crate) mod runtime_handlers;
 pub mod status;

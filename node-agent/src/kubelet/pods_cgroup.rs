@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use trierarch_runtime::spec::Resources;
 
-use super::status::{self, Machine};
+use super::spec::resources::shares;
 use crate::context::NodeContext;
-use crate::kubelet::spec::resources::shares;
+use crate::node::status::{self, Machine};
 use crate::task;
 
 const RETRY_PERIOD: Duration = Duration::from_secs(10);

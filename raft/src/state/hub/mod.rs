@@ -3,7 +3,7 @@
 //! The apply task passes every change to [`Hub::publish`], which adds it to the ring buffers of the watched routes and
 //! wakes only their watchers. A route is the first two or three segments of a key (`GROUP/PLURAL/`,
 //! `GROUP/PLURAL/NAMESPACE/`), or empty for all keys. A watcher that has fallen behind its ring reads the history from
-//! disk until it has caught up. A watcher of one index term has a ring of its own (`hub/terms.rs`).
+//! disk until it has caught up. A watcher of one index term has a ring of its own (`terms.rs`).
 //!
 //! Events in a ring are shared by all its watchers. Events read from disk belong to one watcher, so all potentially
 //! slow watchers share a memory budget for them, and thousands cost no more than a few dozen. Watchers that consume
