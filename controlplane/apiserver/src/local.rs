@@ -21,6 +21,7 @@ use crate::handlers::subresource::binding;
 use crate::handlers::write::{self, Source, Target, object_namespace};
 use crate::message::request_info::Options;
 use crate::pipeline::{Ctx, encode};
+use crate::storage::encryption::keyring::resource_of;
 use crate::storage::view::object_of;
 
 const TIMEOUT: Duration = Duration::from_secs(34);
@@ -313,9 +314,8 @@ async fn forward_changes(server: &Arc<ApiServer>, sender: &mpsc::Sender<ChangeNo
 }
 
 fn event_to_change(server: &ApiServer, event: &Event) -> Option<Change> {
-    if event.record.key.starts_with(b"~") {
-        return None;
-    }
+    // Internal records are not objects, and parsing one would log an error.
+    resource_of(&event.record.key)?;
     let previous = event
         .previous
         .as_ref()
