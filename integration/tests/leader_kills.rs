@@ -30,7 +30,7 @@ use trierarch_integration::watching::BackgroundWatch;
 
 const NAME: &str = "lk";
 const NETWORK: &str = "10.131.78.0";
-const PORT: &str = "16644";
+const PORT: &str = "16649";
 /// The timeout for each condition, long enough for a heavily loaded host.
 const TIMEOUT: Duration = Duration::from_secs(120);
 /// The number of acknowledged writes after which a client counts as working.
