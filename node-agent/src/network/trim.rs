@@ -15,7 +15,7 @@ pub(crate) fn service(service: &mut Service) {
 }
 
 /// Reduces the endpoints of other nodes to what routing needs, and merges those that then differ only in their
-/// addresses. An entry takes about 500 bytes, and a further address 40.
+/// addresses. An entry takes about 500 bytes, and each additional address takes 40 bytes.
 pub(crate) fn slice(slice: &mut EndpointSlice, node: &str) {
     let metadata = &mut slice.metadata;
     (metadata.annotations, metadata.owner_references, metadata.generate_name) = (None, None, None);

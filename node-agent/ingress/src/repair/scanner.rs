@@ -1,6 +1,6 @@
 //! Follows the requests of an HTTP/1 connection byte by byte, and finds those bytes of their heads that need repair.
 //!
-//! The scanner validates nothing, because hyper closes the connection after an invalid head. It stops for good where
+//! The scanner validates nothing, because hyper closes the connection after an invalid head. It stops scanning once
 //! anything but a plain `Content-Length` decides what follows a head, so it never changes a body.
 
 /// The length of `transfer-encoding`, the longest word that matters.
