@@ -79,9 +79,15 @@ async fn write(store: &Store, master: &str, announcement: &Announcement) -> Resu
         return Ok(());
     }
     let value = Bytes::from(serde_json::to_vec(announcement).expect("plain text always serializes"));
-    let txn = Txn {
+    let txn = announcing_txn(master, key, value, Vec::new());
+    store.txn(txn, TIMEOUT).await.map(drop)
+}
+
+/// Returns the transaction with which a master stores one internal record.
+pub(crate) fn announcing_txn(master: &str, key: Bytes, value: Bytes, guards: Vec<trierarch_raft::Guard>) -> Txn {
+    Txn {
         id: TxnId::random(),
-        guards: Vec::new(),
+        guards,
         ops: vec![Op::Put {
             key,
             value,
@@ -94,8 +100,7 @@ async fn write(store: &Store, master: &str, announcement: &Announcement) -> Resu
             verb: "announce".to_owned(),
             time_unix_ms: crate::clock::now().as_millisecond(),
         },
-    };
-    store.txn(txn, TIMEOUT).await.map(drop)
+    }
 }
 
 fn read(view: &View, id: NodeId) -> Option<Announcement> {

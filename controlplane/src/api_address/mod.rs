@@ -13,7 +13,7 @@ use anyhow::ensure;
 use bytes::Bytes;
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, sockopt};
 use trierarch_network::floating::{Candidate, Config, Floating};
-use trierarch_raft::{Cause, Committed, Guard, Op, Store, Txn, TxnId, View};
+use trierarch_raft::{Committed, Guard, Store, View};
 
 pub use self::plan::Setting;
 use self::plan::{Health, Record};
@@ -188,28 +188,14 @@ impl ApiAddress {
             return Ok(());
         }
         let (key, value) = (Bytes::from_static(KEY), serde_json::to_vec(&record)?.into());
-        let txn = Txn {
-            id: TxnId::random(),
-            guards: vec![match view.get(KEY).map(|stored| stored.revision) {
-                Some(revision) => Guard::Revision {
-                    key: key.clone(),
-                    revision,
-                },
-                None => Guard::Absent { key: key.clone() },
-            }],
-            ops: vec![Op::Put {
-                key,
-                value,
-                split: 0,
-                terms: Vec::new(),
-            }],
-            cause: Cause {
-                user: "system:master".to_owned(),
-                agent: format!("trierarch-master/{}", self.pki.names().master),
-                verb: "announce".to_owned(),
-                time_unix_ms: crate::clock::now().as_millisecond(),
+        let guard = match view.get(KEY).map(|stored| stored.revision) {
+            Some(revision) => Guard::Revision {
+                key: key.clone(),
+                revision,
             },
+            None => Guard::Absent { key: key.clone() },
         };
+        let txn = crate::masters::announcing_txn(&self.pki.names().master, key, value, vec![guard]);
         let outcome = self.store.txn(txn, TIMEOUT).await?;
         ensure!(matches!(outcome, Committed::At(_)), "another master changed it");
         Ok(())
