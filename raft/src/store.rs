@@ -402,6 +402,18 @@ impl Store {
         )
     }
 
+    /// Returns whether a past revision is neither compacted nor lost.
+    pub fn is_in_history(&self, revision: Revision) -> bool {
+        self.inner.core.shared.oldest_resumable_after(revision).is_none()
+    }
+
+    /// Returns the latest revision from which a watch returns the same changes as from `after`. `term` is the argument
+    /// of [`Watcher::with_term`], if any. A watch that has missed nothing can often resume there even though `after`
+    /// is compacted.
+    pub fn unchanged_upto(&self, prefix: &[u8], term: Option<&[u8]>, after: Revision) -> Revision {
+        self.inner.core.shared.hub().unchanged_upto(prefix, term, after)
+    }
+
     /// Returns whether a lagging slow watcher ([`Watcher::that_may_be_slow`]) would currently have to wait for other
     /// watchers before it can read history.
     pub fn lets_slow_watchers_wait(&self) -> bool {

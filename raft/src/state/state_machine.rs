@@ -339,6 +339,7 @@ impl StateMachine {
         self.shared.applied.send_replace(applied);
         self.shared.observe_published();
         self.shared.hub.publish(&batch.events, self.meta.revision);
+        self.shared.hub.follow_compaction(self.meta.compacted);
         if batch.starts_with_gap {
             self.shared.hub.wake_all();
         }

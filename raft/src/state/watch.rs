@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use tokio::sync::OwnedSemaphorePermit;
 
-use super::hub::{BATCH_EVENTS, RingRead, Route, route_of_prefix, shrink_permit};
+use super::db::EventQuery;
 pub use super::hub::{Event, EventKind, WatchError};
+use super::hub::{RingRead, Route, route_of_prefix, shrink_permit};
 use crate::command::Revision;
 use crate::state::shared::Shared;
 
@@ -135,7 +136,14 @@ impl Watcher {
     }
 
     async fn read_history(&mut self, floor: Revision) -> Result<Vec<Arc<Event>>, WatchError> {
-        let history = &self.shared.hub().history;
+        let hub = self.shared.hub();
+        let missed = hub.missed_revisions(&self.prefix, self.term.as_deref(), self.after, floor);
+        if missed.as_ref().is_some_and(Vec::is_empty) {
+            self.after = floor;
+            return Ok(Vec::new());
+        }
+        let upto = missed.as_deref().and_then(<[_]>::last).map_or(floor, |last| *last);
+        let history = &hub.history;
         // Reserve the budget before taking a read slot, so that waiting for it does not block other readers.
         let permit = if self.may_be_slow {
             Some(history.reserve_budget().await?)
@@ -147,9 +155,13 @@ impl Watcher {
         let (shared, prefix, after) = (Arc::clone(&self.shared), self.prefix.clone(), self.after);
         let term = self.term.clone();
         let reading = move || {
-            shared
-                .db()?
-                .events_after(&prefix, term.as_ref(), after, floor, BATCH_EVENTS)
+            shared.db()?.events(&EventQuery {
+                prefix: &prefix,
+                term: term.as_ref(),
+                after,
+                upto,
+                only_at: missed.as_deref(),
+            })
         };
         let slice = match self.shared.environment.blocking_on(&self.runtime, reading).await {
             Ok(Ok(slice)) => slice,

@@ -11,12 +11,24 @@ use super::row::{Change, RawHistoryEntry};
 use crate::columns::StateColumn;
 use crate::command::{Key, Revision};
 use crate::state::history_reader::PastChange;
-use crate::state::hub::{BATCH_BYTES, Event, EventKind};
+use crate::state::hub::{BATCH_BYTES, BATCH_EVENTS, Event, EventKind};
 use crate::state::view::Record;
 use crate::{keys, records};
 
 /// The read-ahead size for a full scan.
 const READ_AHEAD_BYTES: usize = 2 << 20;
+
+/// Selects the changes under `prefix` in `(after, upto]`.
+#[derive(Default)]
+pub(crate) struct EventQuery<'a> {
+    pub(crate) prefix: &'a [u8],
+    /// An index term that the changed records must have.
+    pub(crate) term: Option<&'a bytes::Bytes>,
+    pub(crate) after: Revision,
+    pub(crate) upto: Revision,
+    /// The only revisions of the range that can have such changes, in order, if they are known.
+    pub(crate) only_at: Option<&'a [Revision]>,
+}
 
 /// Events read from the history, and the revision that the read reached.
 pub(crate) struct HistorySlice {
@@ -42,29 +54,23 @@ impl StateDb {
         Ok(last.map(|change| change.time_unix_ms))
     }
 
-    /// Returns the changes under `prefix` after `after`, as complete transactions: about `events_max` changes at most,
-    /// and fewer if they are large. With a `term`, returns only the changes of records that have it.
+    /// Returns the selected changes as complete transactions: about [`BATCH_EVENTS`] changes at most, and fewer if they
+    /// are large.
     ///
     /// # Errors
     /// Returns `InvalidData` if an entry is corrupt.
-    pub(crate) fn events_after(
-        &self,
-        prefix: &[u8],
-        term: Option<&bytes::Bytes>,
-        after: Revision,
-        upto: Revision,
-        events_max: usize,
-    ) -> io::Result<HistorySlice> {
+    pub(crate) fn events(&self, query: &EventQuery<'_>) -> io::Result<HistorySlice> {
+        let EventQuery { prefix, term, upto, .. } = *query;
         let mut slice = HistorySlice {
             events: Vec::new(),
             upto,
         };
         let mut bytes = 0;
-        self.scan(after, |entry| {
+        let collect = |entry: RawHistoryEntry<'_>| {
             if entry.revision > upto {
                 return Ok(false);
             }
-            let is_batch_full = slice.events.len() >= events_max || bytes >= BATCH_BYTES;
+            let is_batch_full = slice.events.len() >= BATCH_EVENTS || bytes >= BATCH_BYTES;
             if slice
                 .events
                 .last()
@@ -90,7 +96,11 @@ impl StateDb {
                 slice.events.extend(event);
             }
             Ok(true)
-        })?;
+        };
+        match query.only_at {
+            Some(revisions) => self.scan_revisions(revisions, collect)?,
+            None => self.scan(query.after, collect)?,
+        }
         Ok(slice)
     }
 
@@ -190,6 +200,28 @@ impl StateDb {
         let mut iterator = self.history_iterator(ReadOptions::default())?;
         iterator.seek(keys::index(first));
         self.visit(iterator, visit)
+    }
+
+    /// Calls `visit` for the entries of these revisions, in order, until it returns `false`.
+    fn scan_revisions(
+        &self,
+        revisions: &[Revision],
+        mut visit: impl FnMut(RawHistoryEntry<'_>) -> io::Result<bool>,
+    ) -> io::Result<()> {
+        let mut iterator = self.history_iterator(ReadOptions::default())?;
+        for start in revisions.iter().map(|revision| keys::index(*revision)) {
+            if !iterator.key().is_some_and(|key| key.starts_with(&start)) {
+                iterator.seek(start);
+            }
+            while let Some((key, bytes)) = iterator.item().filter(|(key, _)| key.starts_with(&start)) {
+                if !visit(RawHistoryEntry::new(key, bytes)?)? {
+                    return Ok(());
+                }
+                iterator.next();
+            }
+            iterator.status().map_err(|error| self.error(error))?;
+        }
+        Ok(())
     }
 
     /// Calls `visit` for all entries from `first` up to but excluding `end`, if given, in order.

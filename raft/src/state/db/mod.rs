@@ -35,6 +35,7 @@ mod rows;
 mod tests;
 
 pub(crate) use heads::{CompactedHistory, CompactionRange};
+pub(crate) use history::EventQuery;
 use pending::PendingWrites;
 pub(crate) use pending::Urgency;
 pub(crate) use rows::StagedWrites;

@@ -364,7 +364,11 @@ fn pending_writes_are_visible_to_readers() {
             db.compacted_history(0, 9).unwrap().changes.len() == 1
         }),
         ("events", |db| {
-            db.events_after(b"", None, 0, 9, 9).unwrap().events.len() == 1
+            let query = EventQuery {
+                upto: 9,
+                ..EventQuery::default()
+            };
+            db.events(&query).unwrap().events.len() == 1
         }),
         ("versions", |db| db.versions_at(b"", 0, 9).unwrap().len() == 1),
         ("the last change", |db| db.last_change_unix_ms().unwrap() == Some(7)),

@@ -3,12 +3,14 @@
 //! The apply task passes every change to [`Hub::publish`], which adds it to the ring buffers of the watched routes and
 //! wakes only their watchers. A route is the first two or three segments of a key (`GROUP/PLURAL/`,
 //! `GROUP/PLURAL/NAMESPACE/`), or empty for all keys. A watcher that has fallen behind its ring reads the history from
-//! disk until it has caught up. A watcher of one index term has a ring of its own (`terms.rs`).
+//! disk until it has caught up, and finds its changes there through `change_index.rs`. A watcher of one index term has
+//! a ring of its own (`terms.rs`).
 //!
 //! Events in a ring are shared by all its watchers. Events read from disk belong to one watcher, so all potentially
 //! slow watchers share a memory budget for them, and thousands cost no more than a few dozen. Watchers that consume
 //! events immediately, such as those in this process, never wait for the slow ones.
 
+mod change_index;
 mod terms;
 
 use std::collections::{HashMap, VecDeque};
@@ -18,6 +20,7 @@ use std::sync::{Arc, Weak};
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
+use self::change_index::ChangeIndex;
 use crate::command::Revision;
 use crate::state::view::Record;
 
@@ -82,6 +85,7 @@ pub enum WatchError {
 pub(crate) struct Hub {
     routes: RwLock<HashMap<Vec<u8>, Weak<Route>>>,
     terms: Mutex<terms::TermRoutes>,
+    changes: Mutex<ChangeIndex>,
     published: AtomicU64,
     closed: std::sync::atomic::AtomicBool,
     pub(super) history: HistoryReaders,
@@ -155,7 +159,7 @@ impl Hub {
     pub(crate) fn new(revision: Revision) -> Self {
         Self {
             published: AtomicU64::new(revision),
-            terms: Mutex::new(terms::TermRoutes::new(revision)),
+            changes: Mutex::new(ChangeIndex::new(revision)),
             ..Self::default()
         }
     }
@@ -184,6 +188,10 @@ impl Hub {
 
     /// Publishes the changes of the revisions up to `revision`.
     pub(crate) fn publish(&self, events: &[Arc<Event>], revision: Revision) {
+        let changes = events
+            .iter()
+            .flat_map(|event| indexed_names(&event.record).map(|name| (name, event.revision)));
+        self.changes.lock().record(changes, revision);
         let mut woken: Vec<Arc<Route>> = Vec::new();
         {
             // held until `published` is set, so that a route created meanwhile gets a floor that covers these events
@@ -216,8 +224,8 @@ impl Hub {
     /// Advances to the revision of an installed snapshot. Watchers read the changes that they missed from its history.
     pub(crate) fn skip_to(&self, revision: Revision) {
         let routes = self.routes.write();
-        let mut terms = self.terms.lock();
-        terms.skip_to(revision);
+        let terms = self.terms.lock();
+        *self.changes.lock() = ChangeIndex::new(revision);
         let live_routes = Vec::from_iter(routes.values().filter_map(Weak::upgrade).chain(terms.routes()));
         for route in &live_routes {
             *route.ring.lock() = Ring {
@@ -228,6 +236,30 @@ impl Hub {
         self.published.store(revision, Ordering::Release);
         drop((routes, terms));
         live_routes.iter().for_each(|route| route.notify.notify_waiters());
+    }
+
+    /// Records that the history up to and including `compacted` is gone.
+    pub(crate) fn follow_compaction(&self, compacted: Revision) {
+        self.changes.lock().follow_compaction(compacted);
+    }
+
+    /// Returns the latest revision up to which a watcher at `after` is known to have missed nothing.
+    pub(crate) fn unchanged_upto(&self, prefix: &[u8], term: Option<&[u8]>, after: Revision) -> Revision {
+        indexed_name(prefix, term).map_or(after, |name| self.changes.lock().unchanged_upto(name, after))
+    }
+
+    /// Returns the first [`BATCH_EVENTS`] revisions in `(after, upto]` that may concern a watcher, or `None` if they
+    /// are not known.
+    pub(super) fn missed_revisions(
+        &self,
+        prefix: &[u8],
+        term: Option<&[u8]>,
+        after: Revision,
+        upto: Revision,
+    ) -> Option<Vec<Revision>> {
+        let changes = self.changes.lock();
+        let revisions = changes.changes_after(indexed_name(prefix, term)?, after)?;
+        Some(revisions.take_while(|one| *one <= upto).take(BATCH_EVENTS).collect())
     }
 
     /// Evicts the changes up to and including `revision` from the rings.
@@ -251,7 +283,9 @@ impl Hub {
 
     /// Creates a route for one watcher of the records that have an index term.
     pub(super) fn create_term_route(&self, term: &[u8]) -> Arc<Route> {
-        self.terms.lock().create(term)
+        // `published` changes only under this lock.
+        let mut terms = self.terms.lock();
+        terms.create(term, self.published())
     }
 
     pub(super) fn get_or_create_route(&self, name: &[u8]) -> Arc<Route> {
@@ -367,6 +401,17 @@ fn routes_of_key(key: &[u8]) -> impl Iterator<Item = &[u8]> {
     [Some(&[] as &[u8]), segments(key, 2), segments(key, 3)]
         .into_iter()
         .flatten()
+}
+
+/// Returns the names under which a change of `record` is indexed. The empty route has every change, and needs no index.
+fn indexed_names(record: &Record) -> impl Iterator<Item = &[u8]> {
+    let names = routes_of_key(&record.key).chain(record.terms.iter().map(AsRef::as_ref));
+    names.filter(|name| !name.is_empty())
+}
+
+/// Returns a name under which all changes for a watcher are indexed.
+fn indexed_name<'a>(prefix: &'a [u8], term: Option<&'a [u8]>) -> Option<&'a [u8]> {
+    Some(term.unwrap_or_else(|| route_of_prefix(prefix))).filter(|name| !name.is_empty())
 }
 
 #[cfg(test)]

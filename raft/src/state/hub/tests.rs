@@ -189,7 +189,10 @@ fn a_term_route_gets_only_its_changes_and_knows_whether_any_were_missed() {
     publish("b", 5);
     assert_eq!(read(&early, 3), Some(vec![4]));
     let late = hub.create_term_route(b"a");
-    assert_eq!((read(&late, 3), read(&late, 4)), (None, Some(Vec::new())));
+    assert_eq!((read(&late, 4), read(&late, 5)), (None, Some(Vec::new())));
+    let missed = |after| hub.missed_revisions(b"/pods/", Some(b"a"), after, hub.published());
+    assert_eq!([2, 3, 4].map(missed), [None, Some(vec![4]), Some(Vec::new())]);
     hub.skip_to(9);
+    assert_eq!(missed(5), None);
     assert_eq!((read(&late, 5), read(&hub.create_term_route(b"a"), 5)), (None, None));
 }

@@ -1385,3 +1385,22 @@ async fn a_watch_of_a_term_gets_the_same_changes_from_memory_and_from_disk() {
         assert_eq!(seen, [2, 5]);
     }
 }
+
+#[tokio::test]
+async fn a_resumed_watch_reads_its_scattered_changes_in_several_batches() {
+    let cluster = Cluster::start(1).await;
+    let store = cluster.store(1);
+    let keys = (0..1800).map(|number| format!("g/{}/{number}", if number % 3 == 0 { "others" } else { "things" }));
+    for keys in Vec::from_iter(keys).chunks(100) {
+        let writes = keys.iter().map(|key| store.txn(put(key, "v"), TIMEOUT));
+        futures::future::try_join_all(writes).await.unwrap();
+    }
+    let mut expected = Vec::from_iter(store.view().range(b"g/things/", None).map(|record| record.revision));
+    expected.sort_unstable();
+    let (mut watcher, mut seen) = (store.watch(b"g/things/", 0).await.unwrap(), Vec::new());
+    while seen.last() != expected.last() {
+        let events = tokio::time::timeout(TIMEOUT, watcher.next()).await.unwrap().unwrap();
+        seen.extend(events.iter().map(|event| event.revision));
+    }
+    assert_eq!(seen, expected);
+}
