@@ -14,6 +14,7 @@ use crate::authenticate::x509::{Authorities, AuthorityError};
 use crate::authorize::Decision;
 use crate::clock::{self, Deadline};
 use crate::discovery::openapi_cache::Documents;
+use crate::handlers::paged_views::PagedViews;
 use crate::handlers::watch::initial_events::InitialEventCache;
 use crate::handlers::watch::throttle::WatchThrottle;
 use crate::limits::fairness::Fairness;
@@ -56,6 +57,7 @@ pub struct ApiServer {
     /// A separate worker pool for large node heartbeats. Its threads start on first use.
     pub(crate) heavy_heartbeat_workers: WorkerPool,
     pub(crate) initial_events: InitialEventCache,
+    pub(crate) paged_views: PagedViews,
     pub(crate) watch_throttle: Mutex<WatchThrottle>,
     pub(crate) webhooks: Pool,
     pub(crate) stopping: CancellationToken,
@@ -98,6 +100,7 @@ impl ApiServer {
             heavy_workers: WorkerPool::default(),
             heavy_heartbeat_workers: WorkerPool::default(),
             initial_events: InitialEventCache::default(),
+            paged_views: PagedViews::default(),
             watch_throttle: Mutex::new(WatchThrottle::new(clock::monotonic())),
             webhooks: Pool::default(),
             bare: std::sync::OnceLock::new(),

@@ -67,6 +67,21 @@ pub(crate) async fn snapshot_at_least(
     Ok(authorized.server.snapshot_of(view))
 }
 
+/// Like [`snapshot_at_least`], but only the leader can confirm that the revision is too large. That error makes a watch
+/// client list everything again, and during an election this master may only lack the last leader's final commits.
+pub(crate) async fn snapshot_to_resume(
+    authorized: &AuthorizedRequest<'_>,
+    revision: u64,
+) -> Result<StoreSnapshot, ApiError> {
+    match snapshot_at_least(authorized, revision).await {
+        Err(too_large) if too_large.reason == trierarch_api::Reason::Timeout => {
+            let latest = authorized.server.fresh_snapshot(authorized.deadline).await?;
+            (latest.view.revision() >= revision).then_some(latest).ok_or(too_large)
+        }
+        outcome => outcome,
+    }
+}
+
 /// Parses a `resourceVersion` parameter.
 ///
 /// # Errors

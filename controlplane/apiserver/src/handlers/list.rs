@@ -351,6 +351,10 @@ impl ListQuery {
         let page = self.select_page(records_max)?;
         let mut list_meta = self.writer.list_meta(self.source.revision);
         if let Some(last) = page.last_key.filter(|_| page.more) {
+            let view = &self.source.snapshot.view;
+            if view.revision() == self.source.revision {
+                self.writer.server.paged_views.keep(view, crate::clock::monotonic());
+            }
             let after =
                 String::from_utf8_lossy(last.strip_prefix(&self.resource_prefix[..]).unwrap_or(&last)).into_owned();
             let since = self.source.since.unwrap_or_else(|| crate::clock::now().as_second());
@@ -504,6 +508,10 @@ async fn source_at_revision(
             asked: revision,
             oldest,
         });
+    } else if let Some(view) = authorized.server.paged_views.get(revision)
+        && authorized.server.store.is_in_history(revision)
+    {
+        return Ok(from_snapshot(authorized.server.snapshot_of(view)));
     } else {
         Some(authorized.server.store.range_at(prefix, revision).await?)
     };

@@ -9,6 +9,7 @@ pub(crate) mod list_writer;
 pub(crate) mod node_outlines;
 pub(crate) mod node_peers;
 pub(crate) mod node_redaction;
+pub(crate) mod paged_views;
 pub mod patch;
 pub mod subresource;
 pub mod watch;

@@ -7,6 +7,7 @@ mod expressions;
 mod external_auth;
 mod fairness;
 mod history;
+mod resuming;
 #[path = "../support/mod.rs"]
 mod support;
 

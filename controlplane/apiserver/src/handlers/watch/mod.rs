@@ -265,7 +265,7 @@ impl Watch {
             stated => Some(get::parse_version(stated)?),
         };
         let snapshot = match from {
-            Some(revision) => get::snapshot_at_least(authorized, revision).await?,
+            Some(revision) => get::snapshot_to_resume(authorized, revision).await?,
             None if version == "0" && initial != Some(true) => self.server.snapshot(),
             None => self.server.fresh_snapshot(authorized.deadline).await?,
         };
@@ -287,13 +287,12 @@ impl Watch {
             });
         }
         self.last_sent_revision = after;
-        let watcher = self
-            .server
-            .store
-            .watch(prefix, after)
+        let (store, term) = (&self.server.store, self.selection.index_term(&self.kind));
+        let watcher = store
+            .watch(prefix, store.unchanged_upto(prefix, term.as_deref(), after))
             .await
             .map_err(|error| watch_error(&error))?;
-        let watcher = match self.selection.index_term(&self.kind) {
+        let watcher = match term {
             Some(term) => watcher.with_term(term),
             None => watcher,
         };
