@@ -51,8 +51,8 @@ pub struct Settings {
     pub writes_inflight_max: usize,
     /// The maximum number of open connections. The limit on open files can lower it.
     pub connections_max: usize,
-    /// The maximum number of unauthenticated connections. Above it, connections from the address that has the most are
-    /// closed.
+    /// The maximum number of unauthenticated connections, in addition to one for each node. Above it, connections from
+    /// the address that has the most are closed.
     pub unproven_connections_max: usize,
     /// The timeout for a watcher that reads nothing while events are pending. The server then disconnects it, and the
     /// client resumes from its last revision.

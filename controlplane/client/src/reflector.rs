@@ -168,7 +168,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Reflector<T> {
     }
 }
 
-/// Lists and watches forever. After a failure, it backs off from 50 ms up to 2 s.
+/// Lists and watches forever. After a failure, it backs off from 50 ms up to 2 s, with jitter.
 async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
     client: Client,
     path: String,
@@ -194,6 +194,9 @@ async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
                  resume_version: resume,
              }| {
                 tracing::debug!(path, %error, "List or watch failed");
+                if error.reason() == Some(Reason::TooManyRequests) {
+                    backoff = MAX_BACKOFF;
+                }
                 resume
             },
             Some,
@@ -204,7 +207,8 @@ async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
             backoff = INITIAL_BACKOFF;
         }
         if has_failed || is_watch {
-            tokio::time::sleep(backoff).await;
+            // All clients of a master fail at the same moment.
+            tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..=1.0))).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
@@ -367,7 +371,7 @@ mod tests {
         };
         let started_at = tokio::time::Instant::now();
         let _reflector = Reflector::<Value>::start(Client::new(config).unwrap(), "/things");
-        // The list, and four watches with pauses of 50, 100 and 200 ms between them.
+        // The list, and four watches with pauses of 50, 100 and 200 ms between them, which jitter may halve.
         for body in ["{}", "", "", "", ""] {
             let (mut stream, _) = listener.accept().await.unwrap();
             assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
@@ -377,6 +381,6 @@ mod tests {
             );
             stream.write_all(response.as_bytes()).await.unwrap();
         }
-        assert!(started_at.elapsed() >= Duration::from_millis(350));
+        assert!(started_at.elapsed() >= Duration::from_millis(175));
     }
 }

@@ -14,6 +14,7 @@ use actix_web::dev::{Server, ServerHandle as ActixHandle};
 use arc_swap::ArcSwap;
 use futures::FutureExt as _;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
+use nix::sys::socket::{Backlog, listen};
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use trierarch_api::Registry;
 use trierarch_raft::Store;
@@ -108,6 +109,8 @@ pub fn serve_existing(
         .max_concurrent_connections(usize::MAX >> 8);
     for listener in listeners {
         let (listener, parts) = (listener.try_clone()?, parts.clone());
+        // The standard library queues only 128 connections. A client beyond that waits for its SYN to be resent.
+        listen(&listener, Backlog::MAXCONN).map_err(io::Error::from)?;
         addresses.push(listener.local_addr()?);
         builder = builder.listen("api", listener, move || service(parts.clone(), connection::serve))?;
     }

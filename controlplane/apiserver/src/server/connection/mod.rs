@@ -26,6 +26,7 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
+use trierarch_api::{GroupResource, ObjectKey};
 use trierarch_raft::Timer;
 
 mod activity;
@@ -125,8 +126,8 @@ impl Worker {
     }
 }
 
-/// Periodically aborts stalled responses, closes the connections of revoked users and evicts unused parsed JSON, until
-/// the server stops.
+/// Periodically aborts stalled responses, closes the connections of revoked users and evicts unused caches, until the
+/// server stops.
 pub(crate) async fn run_housekeeping(api: Arc<ApiServer>) {
     let (timeout, timer, mut last_sweep) = (api.settings.watcher_patience, Timer::default(), clock::monotonic());
     while api
@@ -136,6 +137,9 @@ pub(crate) async fn run_housekeeping(api: Arc<ApiServer>) {
         .is_some()
     {
         api.revocations.announce_new(&api);
+        api.paged_views.evict_unused(clock::monotonic());
+        let nodes = ObjectKey::prefix(&GroupResource::new("", "nodes"), None);
+        api.connections.set_node_count(api.store.view().count(&nodes));
         let others_wait = api.store.lets_slow_watchers_wait();
         api.unread_responses.abort_stalled(if others_wait {
             timeout.min(watch::TIMEOUT_WHEN_OTHERS_WAIT)

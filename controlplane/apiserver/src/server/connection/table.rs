@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 pub(crate) struct Limits {
     /// The maximum total number of connections.
     pub(crate) total: usize,
-    /// The maximum number of unauthenticated connections.
+    /// The maximum number of unauthenticated connections, in addition to one for each node.
     pub(crate) unauthenticated: usize,
 }
 
@@ -84,6 +84,8 @@ struct ConnectionTable<T> {
     authenticated: Group<T>,
     /// The number of authenticated connections that were evicted.
     authenticated_evictions: u64,
+    /// The number of nodes in the cluster.
+    nodes: usize,
 }
 
 impl<T> Default for ConnectionTable<T> {
@@ -93,6 +95,7 @@ impl<T> Default for ConnectionTable<T> {
             unauthenticated: Group::default(),
             authenticated: Group::default(),
             authenticated_evictions: 0,
+            nodes: 0,
         }
     }
 }
@@ -104,7 +107,9 @@ impl<T> ConnectionTable<T> {
 
     /// Adds a connection. Returns its number and the connection that was evicted to make space, if any.
     fn insert(&mut self, limits: Limits, from: IpAddr, close_handle: T) -> (u64, Option<T>) {
-        let full = self.count() >= limits.total || self.unauthenticated.members.len() >= limits.unauthenticated;
+        // When another master fails, all its nodes are in their handshakes at the same time.
+        let unauthenticated_max = limits.unauthenticated + self.nodes;
+        let full = self.count() >= limits.total || self.unauthenticated.members.len() >= unauthenticated_max;
         let mut evicted = if full { self.unauthenticated.evict() } else { None };
         if full && evicted.is_none() {
             evicted = self.authenticated.evict();
@@ -183,6 +188,10 @@ impl Connections {
             authenticated: AtomicBool::new(false),
             rank: AtomicU8::new(Rank::Ordinary as u8),
         }
+    }
+
+    pub(crate) fn set_node_count(&self, nodes: usize) {
+        self.table.lock().nodes = nodes;
     }
 
     /// Returns the number of open connections.
@@ -326,5 +335,16 @@ mod tests {
         assert_eq!(connections.count(), 0);
         let locked_table = connections.table.lock();
         assert!(locked_table.unauthenticated.by_origin.is_empty() && locked_table.authenticated.by_origin.is_empty());
+    }
+
+    #[test]
+    fn all_nodes_can_connect_at_the_same_time() {
+        let connections = Connections::new(Limits {
+            total: 100,
+            unauthenticated: 2,
+        });
+        connections.set_node_count(10);
+        let slots = Vec::from_iter((0..13).map(|host| connections.register(IpAddr::from([10, 0, 0, host]))));
+        assert_eq!(slots.iter().filter(|slot| slot.close.is_cancelled()).count(), 1);
     }
 }
