@@ -13,6 +13,7 @@ pub mod cluster;
 pub mod core;
 mod deprecated;
 pub mod filters;
+mod label_index;
 mod metrics;
 mod nominations;
 pub mod place;

@@ -49,9 +49,8 @@ impl Search {
         let prepared = Prepared::of(pod, nodes);
         let rows = nodes.rows();
         let fits = |index: usize| rows[index].present && refuse(pod, &rows[index], index, &prepared).is_none();
-        if let Some(index) = pod
-            .nominated
-            .as_ref()
+        if let Some(index) = only_node(pod)
+            .or(pod.nominated.as_ref())
             .and_then(|name| nodes.index(name))
             .filter(|index| fits(*index))
         {
@@ -99,6 +98,16 @@ impl Search {
     pub(crate) fn shortfall(&self, pod: &PodInfo, nodes: &Nodes) -> Option<String> {
         shortfall::on_closest(&pod.request, self.too_full.iter().map(|index| &nodes.rows()[*index]))
     }
+}
+
+/// Returns the name of the only node that the pod's affinity allows, as it does for the pod of a DaemonSet.
+fn only_node(pod: &PodInfo) -> Option<&String> {
+    let [term] = pod.node_required.as_deref()? else {
+        return None;
+    };
+    let mut requirements = term.names.iter();
+    let exact = requirements.find(|requirement| requirement.operator == "In" && requirement.values.len() == 1)?;
+    exact.values.first()
 }
 
 /// Returns how many feasible nodes to score: all nodes of a small cluster, and a decreasing percentage of a large one.

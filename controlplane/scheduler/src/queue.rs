@@ -49,7 +49,7 @@ impl ClusterEvent {
     }
 }
 
-/// The sort key of active pods: highest priority first, then in order of arrival.
+/// The sort key of active pods: highest priority first, then in order of arrival or of the last refusal.
 type Order = (Reverse<i32>, u64, String);
 
 #[derive(Clone, Debug, PartialEq)]
@@ -156,6 +156,9 @@ impl Queue {
         else {
             return;
         };
+        // Thousands of unschedulable pods would otherwise always be retried before a new pod gets its first attempt.
+        self.arrivals += 1;
+        entry.arrival = self.arrivals;
         if has_changed
             || ClusterEvent::ALL.iter().any(|event| {
                 counts_at_start[*event as usize] != self.event_counts[*event as usize] && event.may_help(&kinds)

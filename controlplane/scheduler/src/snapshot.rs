@@ -9,10 +9,14 @@ use trierarch_api::Object;
 
 use crate::budgets::Budgets;
 use crate::cluster::PodId;
+use crate::label_index::{LabelIndex, add_count};
 use crate::placed_labels::PlacedLabels;
 use crate::pod::{HostPort, PodInfo};
 use crate::resources::Resources;
-use crate::topology::{Counts, Index, PodGroup};
+use crate::scores::Fingerprints;
+use crate::topology::{Counts, Excluded, Index, PodGroup};
+
+const ANY_NAMESPACE: &str = "*";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Taint {
@@ -115,6 +119,8 @@ impl NodeRow {
 #[derive(Clone, Debug, Default)]
 pub struct Nodes {
     rows: Vec<NodeRow>,
+    /// Has the same order as `rows`.
+    fingerprints: Vec<Fingerprints>,
     /// The row index of each node, by node name.
     by_name: HashMap<String, usize>,
     /// The row index of each placed pod's node, by pod UID.
@@ -125,13 +131,14 @@ pub struct Nodes {
     node_count: usize,
     /// The number of placed pods with required anti-affinity. While it is zero, the check for them is skipped.
     with_anti_affinity: usize,
-    /// The placed pods that affect the affinity score, by UID: those with preferred affinity or anti-affinity, or
-    /// required affinity.
-    with_scored_affinity: HashMap<String, Arc<PodInfo>>,
+    /// The placed pods that affect the affinity score, by [`scored_namespace`] and UID: those with preferred affinity or
+    /// anti-affinity, or required affinity.
+    with_scored_affinity: HashMap<String, HashMap<String, Arc<PodInfo>>>,
     /// The pod counts per topology domain, for anti-affinity and spread constraints. It is unrelated to row indexes.
     index: Index,
     /// The labels of the placed pods. A node's labels are in its row.
     labels: PlacedLabels,
+    by_label: LabelIndex,
     pub(crate) budgets: Budgets,
 }
 
@@ -139,6 +146,10 @@ impl Nodes {
     /// Returns all rows. Rows without a Node object are not candidates for scheduling.
     pub fn rows(&self) -> &[NodeRow] {
         &self.rows
+    }
+
+    pub(crate) fn fingerprints(&self, row: usize) -> &Fingerprints {
+        &self.fingerprints[row]
     }
 
     /// Returns the number of nodes.
@@ -161,9 +172,15 @@ impl Nodes {
         !self.with_scored_affinity.is_empty()
     }
 
-    /// Returns the placed pods whose affinity terms affect the scores of other pods.
-    pub(crate) fn pods_with_scored_affinity(&self) -> impl Iterator<Item = &Arc<PodInfo>> {
-        self.with_scored_affinity.values()
+    /// Returns the placed pods whose affinity terms may affect the scores of the pods in a namespace.
+    pub(crate) fn pods_with_scored_affinity(&self, namespace: &str) -> impl Iterator<Item = &Arc<PodInfo>> {
+        let groups = [namespace, ANY_NAMESPACE].map(|name| self.with_scored_affinity.get(name));
+        groups.into_iter().flatten().flat_map(HashMap::values)
+    }
+
+    /// Returns the indexes of the rows that may have pods of a group, in order.
+    pub(crate) fn rows_with(&self, group: &PodGroup) -> Vec<usize> {
+        group.possible_rows(&self.by_label, self.rows.len())
     }
 
     /// Returns the row on which a pod is placed.
@@ -174,8 +191,11 @@ impl Nodes {
     /// Builds the per-domain pod counts that are needed to check anti-affinity and spread constraints for `pod`.
     pub fn prepare(&mut self, pod: &PodInfo) {
         let needs_counts = !pod.away.is_empty() || !pod.spread.is_empty() || !pod.prefers.is_empty();
+        if needs_counts || !pod.near.is_empty() {
+            self.by_label.build_once(&self.rows, &self.labels);
+        }
         if needs_counts || self.has_anti_affinity() {
-            self.index.prepare(pod, &self.rows, &self.labels);
+            self.index.prepare(pod, &self.rows, &self.labels, &self.by_label);
         }
     }
 
@@ -212,7 +232,7 @@ impl Nodes {
         self.index.members(group)
     }
 
-    pub(crate) fn anti_affinity_against(&self, pod: &PodInfo) -> Vec<Counts<'_>> {
+    pub(crate) fn anti_affinity_against(&self, pod: &PodInfo) -> Vec<Excluded<'_>> {
         self.index.anti_affinity_against(pod, &self.labels).unwrap_or_default()
     }
 
@@ -232,6 +252,7 @@ impl Nodes {
         }
         self.node_count += usize::from(!self.rows[index].present);
         self.rows[index].update_from(node);
+        self.fingerprints[index] = Fingerprints::of(&self.rows[index]);
     }
 
     /// Removes a node. Its row is kept until its pods are gone.
@@ -251,9 +272,11 @@ impl Nodes {
         let index = self.row_for(node);
         self.placed.insert(pod.id.uid.clone(), index);
         self.with_anti_affinity += usize::from(!pod.away.is_empty());
-        if !pod.prefers.is_empty() || !pod.near.is_empty() {
-            self.with_scored_affinity.insert(pod.id.uid.clone(), Arc::clone(&pod));
+        if let Some(namespace) = scored_namespace(&pod) {
+            let pods = self.with_scored_affinity.entry(namespace.to_owned()).or_default();
+            pods.insert(pod.id.uid.clone(), Arc::clone(&pod));
         }
+        self.by_label.count(&pod, index, &self.labels, 1);
         self.index.count(&pod, index, &self.rows, &self.labels, 1);
         count_replica(&mut self.replicas, &pod, index, 1);
         self.rows[index].add(pod);
@@ -266,7 +289,14 @@ impl Nodes {
         };
         if let Some(pod) = self.rows[index].remove(id) {
             self.with_anti_affinity -= usize::from(!pod.away.is_empty());
-            self.with_scored_affinity.remove(&id.uid);
+            if let Some(namespace) = scored_namespace(&pod)
+                && let Some(pods) = self.with_scored_affinity.get_mut(namespace)
+                && pods.remove(&id.uid).is_some()
+                && pods.is_empty()
+            {
+                self.with_scored_affinity.remove(namespace);
+            }
+            self.by_label.count(&pod, index, &self.labels, -1);
             self.index.count(&pod, index, &self.rows, &self.labels, -1);
             count_replica(&mut self.replicas, &pod, index, -1);
         }
@@ -290,6 +320,7 @@ impl Nodes {
             name: name.to_owned(),
             ..NodeRow::default()
         });
+        self.fingerprints.push(Fingerprints::default());
         self.by_name.insert(name.to_owned(), self.rows.len() - 1);
         self.rows.len() - 1
     }
@@ -297,16 +328,30 @@ impl Nodes {
     fn drop_row(&mut self, index: usize) {
         self.index.invalidate();
         let removed = self.rows.swap_remove(index);
+        self.fingerprints.swap_remove(index);
         self.by_name.remove(&removed.name);
         if let Some(moved) = self.rows.get(index) {
             self.by_name.insert(moved.name.clone(), index);
             for pod in &moved.pods {
-                count_replica(&mut self.replicas, pod, self.rows.len(), -1);
-                count_replica(&mut self.replicas, pod, index, 1);
+                for (row, change) in [(self.rows.len(), -1), (index, 1)] {
+                    count_replica(&mut self.replicas, pod, row, change);
+                    self.by_label.count(pod, row, &self.labels, change);
+                }
                 self.placed.insert(pod.id.uid.clone(), index);
             }
         }
     }
+}
+
+/// Returns the namespace whose pods are scored by the affinity terms of a placed pod: its own, or [`ANY_NAMESPACE`].
+/// Returns `None` if it has no such terms.
+fn scored_namespace(pod: &PodInfo) -> Option<&str> {
+    let mut terms = pod.prefers.iter().map(|(_, term)| term).chain(&pod.near).peekable();
+    terms.peek()?;
+    let own = pod.id.namespace.as_str();
+    let is_local =
+        terms.all(|term| !term.all_namespaces && term.namespace_selector.is_none() && term.namespaces == [own]);
+    Some(if is_local { own } else { ANY_NAMESPACE })
 }
 
 fn count_replica(replicas: &mut HashMap<String, BTreeMap<usize, i64>>, pod: &PodInfo, row: usize, change: i64) {
@@ -314,10 +359,8 @@ fn count_replica(replicas: &mut HashMap<String, BTreeMap<usize, i64>>, pod: &Pod
         return;
     };
     let rows = replicas.entry(owner.clone()).or_default();
-    let count = rows.remove(&row).unwrap_or(0) + change;
-    if count > 0 {
-        rows.insert(row, count);
-    } else if rows.is_empty() {
+    add_count(rows, row, change);
+    if rows.is_empty() {
         replicas.remove(owner);
     }
 }

@@ -2,10 +2,11 @@
 //! being recomputed for every pod.
 
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use trierarch_api::selector::LabelSelector;
 
+use crate::label_index::{LabelIndex, add_count};
 use crate::placed_labels::PlacedLabels;
 use crate::pod::{PodInfo, PodTerm, Spread};
 use crate::snapshot::NodeRow;
@@ -96,6 +97,14 @@ impl PodGroup {
         }
     }
 
+    /// Returns the indexes of the rows that may have pods of this group, in order.
+    pub(crate) fn possible_rows(&self, by_label: &LabelIndex, row_count: usize) -> Vec<usize> {
+        let namespaces = self.namespaces.as_ref().filter(|_| self.namespace_selector.is_none());
+        namespaces
+            .and_then(|namespaces| by_label.rows_matching(namespaces, &self.selector))
+            .map_or_else(|| (0..row_count).collect(), Vec::from_iter)
+    }
+
     fn matches(&self, pod: &PodInfo, labels: &PlacedLabels) -> bool {
         let is_listed = self
             .namespaces
@@ -115,8 +124,9 @@ pub(crate) struct Index {
     topologies: HashMap<String, Topology>,
     /// For each group, the number of its pods in each domain.
     members: HashMap<PodGroup, Vec<i64>>,
-    /// For each group, the number of pods in each domain that have required anti-affinity to it.
-    anti_affinity_counts: HashMap<PodGroup, Vec<i64>>,
+    /// For each group, the number of pods in each domain that have required anti-affinity to it. Domains without
+    /// such pods are left out, because there may be thousands of groups and thousands of domains.
+    anti_affinity_counts: HashMap<PodGroup, BTreeMap<usize, i64>>,
 }
 
 impl Index {
@@ -136,7 +146,7 @@ impl Index {
     }
 
     /// Builds the counts that are needed to check anti-affinity and spread constraints for `pod`.
-    pub(crate) fn prepare(&mut self, pod: &PodInfo, rows: &[NodeRow], labels: &PlacedLabels) {
+    pub(crate) fn prepare(&mut self, pod: &PodInfo, rows: &[NodeRow], labels: &PlacedLabels, by_label: &LabelIndex) {
         if !self.built {
             self.invalidate();
             self.built = true;
@@ -168,9 +178,13 @@ impl Index {
             }
             let topology = topology(&mut self.topologies, &group.topology_key, rows);
             let mut counts = vec![0; topology.domain_by_value.len()];
-            for (index, row) in rows.iter().enumerate().filter(|(_, row)| !row.pods.is_empty()) {
+            for index in group.possible_rows(by_label, rows.len()) {
                 if let Some(domain) = topology.domain(index) {
-                    let members = row.pods.iter().filter(|other| group.matches(other, labels)).count();
+                    let members = rows[index]
+                        .pods
+                        .iter()
+                        .filter(|other| group.matches(other, labels))
+                        .count();
                     counts[domain] += i64::try_from(members).unwrap_or(i64::MAX);
                 }
             }
@@ -203,14 +217,13 @@ impl Index {
             let group = PodGroup::term(term);
             let topology = topology(&mut self.topologies, &group.topology_key, rows);
             let Some(domain) = topology.domain(row) else { continue };
-            let domains = topology.domain_by_value.len();
             let mut holders = match self.anti_affinity_counts.entry(group) {
                 Entry::Occupied(holders) => holders,
-                Entry::Vacant(vacant) => vacant.insert_entry(vec![0; domains]),
+                Entry::Vacant(vacant) => vacant.insert_entry(BTreeMap::new()),
             };
-            holders.get_mut()[domain] += change;
+            add_count(holders.get_mut(), domain, change);
             // Remove unused entries, because every pod that is scheduled is compared with every entry.
-            if change < 0 && holders.get().iter().all(|count| *count == 0) {
+            if holders.get().is_empty() {
                 holders.remove();
             }
         }
@@ -226,7 +239,7 @@ impl Index {
 
     /// Returns the per-domain counts of the placed pods whose anti-affinity matches `pod`, or `None` if the index is
     /// not built.
-    pub(crate) fn anti_affinity_against(&self, pod: &PodInfo, labels: &PlacedLabels) -> Option<Vec<Counts<'_>>> {
+    pub(crate) fn anti_affinity_against(&self, pod: &PodInfo, labels: &PlacedLabels) -> Option<Vec<Excluded<'_>>> {
         let collect_counts = || {
             let mut matching_counts = Vec::new();
             for (group, counts) in self
@@ -234,7 +247,7 @@ impl Index {
                 .iter()
                 .filter(|(group, _)| group.matches(pod, labels))
             {
-                matching_counts.push(Counts {
+                matching_counts.push(Excluded {
                     topology: self.topologies.get(&group.topology_key)?,
                     counts,
                 });
@@ -250,6 +263,20 @@ fn topology<'a>(topologies: &'a mut HashMap<String, Topology>, key: &str, rows: 
         topologies.insert(key.to_owned(), Topology::new(key, rows));
     }
     &topologies[key]
+}
+
+/// The domains of a topology label that the anti-affinity of placed pods excludes.
+pub(crate) struct Excluded<'a> {
+    topology: &'a Topology,
+    counts: &'a BTreeMap<usize, i64>,
+}
+
+impl Excluded<'_> {
+    pub(crate) fn contains(&self, row: usize) -> bool {
+        self.topology
+            .domain(row)
+            .is_some_and(|domain| self.counts.contains_key(&domain))
+    }
 }
 
 /// A count for each domain of a topology label.

@@ -5,12 +5,12 @@ use std::collections::HashMap;
 use super::Refusal;
 use crate::pod::PodInfo;
 use crate::snapshot::{NodeRow, Nodes};
-use crate::topology::{Counts, PodGroup};
+use crate::topology::{Counts, Excluded, PodGroup};
 
 /// The topology domains that a pod's affinity requires, and those that anti-affinity excludes.
 pub struct Neighbours<'a> {
     /// The domains with placed pods whose anti-affinity matches this pod.
-    existing_anti_affinity: Vec<Counts<'a>>,
+    existing_anti_affinity: Vec<Excluded<'a>>,
     /// For each affinity term, the domains with pods that match all terms.
     affinity_domains: Vec<HashMap<&'a str, i64>>,
     /// For each anti-affinity term, the number of matching pods in each domain.
@@ -23,11 +23,12 @@ impl<'a> Neighbours<'a> {
     /// Collects the domains for a pod, or returns `None` if no affinity or anti-affinity applies. [`Nodes::prepare`]
     /// must have been called for the pod.
     pub fn of(pod: &PodInfo, nodes: &'a Nodes) -> Option<Self> {
-        if pod.near.is_empty() && pod.away.is_empty() && !nodes.has_anti_affinity() {
+        let existing_anti_affinity = nodes.anti_affinity_against(pod);
+        if pod.near.is_empty() && pod.away.is_empty() && existing_anti_affinity.is_empty() {
             return None;
         }
         Some(Self {
-            existing_anti_affinity: nodes.anti_affinity_against(pod),
+            existing_anti_affinity,
             affinity_domains: find_affinity_domains(pod, nodes),
             anti_affinity_counts: pod
                 .away
@@ -55,17 +56,16 @@ impl<'a> Neighbours<'a> {
         }
         self.existing_anti_affinity
             .iter()
-            .any(has_match)
+            .any(|excluded| excluded.contains(index))
             .then_some(Refusal::ExistingAntiAffinity)
     }
 }
 
 fn find_affinity_domains<'a>(pod: &PodInfo, nodes: &'a Nodes) -> Vec<HashMap<&'a str, i64>> {
     let mut domains = vec![HashMap::new(); pod.near.len()];
-    if pod.near.is_empty() {
-        return domains;
-    }
-    for row in nodes.rows() {
+    let rows_by_term = pod.near.iter().map(|term| nodes.rows_with(&PodGroup::term(term)));
+    for index in rows_by_term.min_by_key(Vec::len).unwrap_or_default() {
+        let row = &nodes.rows()[index];
         let matching_pods = row
             .pods
             .iter()

@@ -79,7 +79,7 @@ pub struct Prepared<'a> {
     /// The state for topology spreading, or `None` if the pod has no hard constraint.
     pub domains: Option<Domains<'a>>,
     /// The state for pod affinity, or `None` if the pod has no required terms and no placed pod has required
-    /// anti-affinity.
+    /// anti-affinity to it.
     pub neighbours: Option<Neighbours<'a>>,
 }
 

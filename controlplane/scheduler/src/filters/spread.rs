@@ -99,16 +99,16 @@ impl<'a> Domains<'a> {
 
 fn count<'a>(spread: &Spread, pod: &PodInfo, nodes: &'a Nodes, keys: &[&str]) -> HashMap<&'a str, i64> {
     let mut counts = HashMap::new();
-    for row in nodes
-        .rows()
-        .iter()
-        .filter(|row| row.present && keys.iter().all(|key| row.labels.contains_key(*key)))
-    {
+    let rows_with_pods = nodes.rows_with(&PodGroup::spread(spread, pod));
+    let has_keys = |row: &NodeRow| row.present && keys.iter().all(|key| row.labels.contains_key(*key));
+    for (index, row) in nodes.rows().iter().enumerate().filter(|(_, row)| has_keys(row)) {
         if (spread.honour_affinity && !matches_required(pod, row)) || (spread.honour_taints && untolerated(pod, row)) {
             continue;
         }
-        *counts.entry(row.labels[&spread.topology_key].as_str()).or_default() +=
-            count_matching_pods(spread, pod, row, nodes);
+        let count = counts.entry(row.labels[&spread.topology_key].as_str()).or_default();
+        if rows_with_pods.binary_search(&index).is_ok() {
+            *count += count_matching_pods(spread, pod, row, nodes);
+        }
     }
     counts
 }

@@ -1,11 +1,14 @@
 //! Scores the nodes that passed the filters. Each score is between 0 and 100, and has the same weight as in Kubernetes.
 
+mod fingerprints;
 mod image_locality;
 mod neighbours;
 mod resources;
 mod spreading;
 mod taints;
 
+pub(crate) use self::fingerprints::Fingerprints;
+use self::fingerprints::fingerprint;
 use crate::pod::PodInfo;
 use crate::snapshot::Nodes;
 
@@ -26,10 +29,13 @@ pub struct Scratch {
 /// Scores the candidates (indices of rows) into `scratch.totals`.
 pub fn score(pod: &PodInfo, nodes: &Nodes, candidates: &[usize], scratch: &mut Scratch) {
     let rows = nodes.rows();
+    let images = Vec::from_iter(pod.images.iter().map(|image| fingerprint(image)));
     scratch.totals.clear();
     scratch.totals.extend(candidates.iter().map(|index| {
         let row = &rows[*index];
-        resources::least_allocated(pod, row) + resources::balanced(pod, row) + image_locality::score(pod, row)
+        resources::least_allocated(pod, row)
+            + resources::balanced(pod, row)
+            + image_locality::score(&images, nodes.fingerprints(*index))
     }));
     if candidates.iter().any(|index| {
         rows[*index]

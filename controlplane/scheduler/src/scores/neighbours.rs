@@ -30,7 +30,7 @@ pub(super) fn prepare(pod: &PodInfo, nodes: &Nodes, candidates: &[usize], raw: &
             add(&mut domains, row, term, selected.map(|_| weight).sum());
         }
     }
-    for other in nodes.pods_with_scored_affinity() {
+    for other in nodes.pods_with_scored_affinity(&pod.id.namespace) {
         let preferred = other.prefers.iter().map(|(weight, term)| (*weight, term));
         for (weight, term) in preferred.chain(other.near.iter().map(|term| (REQUIRED_WEIGHT, term))) {
             if term.selects(pod, nodes.labels())

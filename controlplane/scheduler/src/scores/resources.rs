@@ -24,12 +24,10 @@ pub(super) fn least_allocated(pod: &PodInfo, row: &NodeRow) -> i64 {
 /// Returns a score that is higher the closer the requested fractions of CPU and memory are.
 pub(super) fn balanced(pod: &PodInfo, row: &NodeRow) -> i64 {
     // Fractions are in units of 1/10000, to avoid floating point.
-    let share = |used: i64, capacity: i64| {
-        if capacity <= 0 {
-            10_000
-        } else {
-            (i128::from(used) * 10_000 / i128::from(capacity)).clamp(0, 10_000)
-        }
+    let share = |used: i64, capacity: i64| match used.checked_mul(10_000) {
+        _ if capacity <= 0 || used >= capacity => 10_000,
+        Some(scaled) => (scaled / capacity).max(0),
+        None => (used / (capacity / 10_000).max(1)).clamp(0, 10_000),
     };
     let cpu = share(
         row.requested.cpu_millis + pod.request.cpu_millis,
@@ -41,5 +39,5 @@ pub(super) fn balanced(pod: &PodInfo, row: &NodeRow) -> i64 {
     );
     // The standard deviation of two values is half their difference.
     let deviation = (cpu - memory).abs() / 2;
-    i64::try_from((10_000 - deviation) / 100).unwrap_or(0)
+    (10_000 - deviation) / 100
 }

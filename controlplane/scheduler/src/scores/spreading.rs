@@ -8,7 +8,6 @@ use crate::pod::{PodInfo, Spread};
 use crate::snapshot::Nodes;
 use crate::topology::PodGroup;
 
-const ZONE: &str = "topology.kubernetes.io/zone";
 /// Kubernetes' default constraints have a `maxSkew` of 3 for nodes and 5 for zones, so a node has more weight than a
 /// zone.
 const NODE_WEIGHT: i64 = 5;
@@ -56,8 +55,8 @@ pub(super) fn prepare(pod: &PodInfo, nodes: &Nodes, candidates: &[usize], raw: &
 fn by_owner(pod: &PodInfo, nodes: &Nodes, candidates: &[usize], raw: &mut Vec<i64>) -> bool {
     let Some(owner) = &pod.owner else { return false };
     let by_row = nodes.replicas(owner);
-    let zone = |index: &usize| nodes.rows()[*index].labels.get(ZONE);
-    let mut zones = BTreeMap::<&String, i64>::new();
+    let zone = |index: &usize| nodes.fingerprints(*index).zone;
+    let mut zones = BTreeMap::<u64, i64>::new();
     for index in candidates {
         let replicas = by_row.and_then(|rows| rows.get(index)).copied().unwrap_or(0);
         raw.push(NODE_WEIGHT * replicas);
@@ -69,7 +68,7 @@ fn by_owner(pod: &PodInfo, nodes: &Nodes, candidates: &[usize], raw: &mut Vec<i6
     }
     if !zones.is_empty() {
         for (weighted_count, index) in raw.iter_mut().zip(candidates) {
-            *weighted_count += ZONE_WEIGHT * zone(index).and_then(|zone| zones.get(zone)).copied().unwrap_or(0);
+            *weighted_count += ZONE_WEIGHT * zone(index).and_then(|zone| zones.get(&zone)).copied().unwrap_or(0);
         }
     }
     true

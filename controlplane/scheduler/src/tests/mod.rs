@@ -2,6 +2,7 @@
 //! rules.
 
 mod budgets;
+mod large_clusters;
 mod namespaces;
 
 use std::sync::Arc;
