@@ -33,6 +33,9 @@ const LATE_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const RENEWALS_AT_ONCE: usize = 100;
 /// The maximum number of concurrent connection attempts. Thousands of handshakes at once would all time out.
 const CONNECTS_MAX: usize = 128;
+/// Above 1,000 nodes, a round is split into up to this many evenly spaced parts. Pinging all nodes at once would block
+/// this thread, and their Lease renewals would arrive together.
+const PARTS_PER_ROUND: u32 = 5;
 
 type Stream = rustls::StreamOwned<rustls::ClientConnection, std::net::TcpStream>;
 
@@ -57,12 +60,17 @@ pub(crate) async fn ping_nodes(
             let nodes = cluster.snapshot().list(&NODES, None);
             let names: HashSet<&String> = nodes.iter().map(|node| &node.name).collect();
             connections.retain(|name, _| names.contains(name));
+            // All nodes get the same extra time. Evictions stop only if most nodes are found silent together.
+            let must_queue = nodes.len() - connections.len() > CONNECTS_MAX;
             for (group, nodes) in (0..).zip(nodes.chunks(RENEWALS_AT_ONCE)) {
                 for node in nodes
                     .iter()
                     .filter(|node| !connections.contains_key(&node.name))
                     .filter_map(|node| agent::endpoint_of(node))
                 {
+                    if must_queue {
+                        liveness.connection_queued(&node.node);
+                    }
                     let (server, slots) = (Arc::clone(&server), Arc::clone(&connect_slots));
                     connecting.spawn(async move {
                         let _slot = slots.acquire().await;
@@ -87,8 +95,9 @@ pub(crate) async fn ping_nodes(
         };
         round = *rounds.borrow();
         liveness.leader_is_running();
+        let now = Instant::now();
         connections.retain(|node, connection| {
-            let outcome = if is_new_round || connection.is_late {
+            let outcome = if connection.take_turn(is_new_round, now) || connection.is_late {
                 connection.advance(round, Instant::now())
             } else {
                 Ok(())
@@ -98,7 +107,10 @@ pub(crate) async fn ping_nodes(
                 .is_ok()
         });
         let is_any_late = connections.values().any(|connection| connection.is_late);
-        next_poll = is_any_late.then(|| Instant::now() + LATE_POLL_INTERVAL);
+        let turns = connections.values().filter_map(|connection| connection.turn);
+        next_poll = turns
+            .chain(is_any_late.then(|| Instant::now() + LATE_POLL_INTERVAL))
+            .min();
     }
 }
 
@@ -134,6 +146,9 @@ struct PingConnection<S> {
     liveness: NodeLiveness,
     sent: (u8, Instant),
     is_late: bool,
+    /// When the ping of this round is due, if it has not been sent yet.
+    turn: Option<Instant>,
+    has_had_round: bool,
 }
 
 impl<S: Read + Write> PingConnection<S> {
@@ -146,8 +161,23 @@ impl<S: Read + Write> PingConnection<S> {
             liveness: heard,
             sent: (ping::RENEW, now),
             is_late: false,
+            turn: None,
+            has_had_round: false,
         };
         connection.send(ping::RENEW, now).map(|()| connection)
+    }
+
+    /// Returns whether this node's ping is due. Each node has a fixed time within the round.
+    fn take_turn(&mut self, is_new_round: bool, now: Instant) -> bool {
+        let was_due = self.turn.take_if(|turn| is_new_round || *turn <= now).is_some();
+        if is_new_round {
+            let part = self.group / ping::PER_RENEWAL % PARTS_PER_ROUND;
+            self.turn = (part > 0).then(|| now + ping::INTERVAL * part / PARTS_PER_ROUND);
+            // The first ping may have been sent early in the previous round, and the agent expects one every second.
+            let is_first = !std::mem::replace(&mut self.has_had_round, true);
+            return part == 0 || was_due || is_first;
+        }
+        was_due
     }
 
     fn send(&mut self, byte: u8, now: Instant) -> io::Result<()> {
@@ -229,5 +259,24 @@ mod tests {
         assert_eq!((echo_ping(), advance_to(9)), (ping::PING, Some((false, 1))));
         assert_eq!((echo_ping(), advance_to(10)), (ping::RENEW, Some((false, 1))));
         assert_eq!((advance_to(14), advance_to(15)), (Some((true, 2)), None));
+    }
+
+    #[test]
+    fn a_large_cluster_is_pinged_in_parts_and_each_node_every_second() {
+        let (liveness, start) = (NodeLiveness::new(Arc::new(crate::clock::now)), Instant::now());
+        for (group, expected) in [
+            (9, &[0, 10, 20][..]),
+            (10, &[0, 2, 12, 22]),
+            (49, &[0, 8, 18, 28]),
+            (50, &[0, 10, 20]),
+        ] {
+            let mut connection = PingConnection::begin(io::empty(), "n", group, liveness.clone(), start).unwrap();
+            let tenths =
+                (0..30).filter(|tenth| connection.take_turn(tenth % 10 == 0, start + ping::INTERVAL * *tenth / 10));
+            assert_eq!(Vec::from_iter(tenths), expected);
+            let next_round = start + ping::INTERVAL * 3;
+            connection.take_turn(true, next_round);
+            assert!(connection.take_turn(true, next_round), "an early round drops no ping");
+        }
     }
 }

@@ -33,6 +33,8 @@ struct State {
     alarms: Option<mpsc::UnboundedSender<ObjectKey>>,
     /// When the leader first connected to each agent that has not sent a heartbeat yet.
     connected_at: HashMap<String, Timestamp>,
+    /// When the first connection to each node was queued behind those to other nodes.
+    queued_at: HashMap<String, Timestamp>,
     /// When each agent last responded that it runs, but cannot renew its Lease.
     cannot_renew_at: HashMap<String, Timestamp>,
     /// When the leader last sent its pings, and when its last stall ended.
@@ -85,6 +87,15 @@ impl NodeLiveness {
             && let Some(alarms) = &state.alarms
         {
             let _the_controller_has_ended = alarms.send(ObjectKey::new(NODES, "", node));
+        }
+    }
+
+    /// Records that the leader has more nodes to connect to than it can handle at once. If this node has never been
+    /// pinged, the next ten seconds do not count as silence. Later attempts do not extend that time.
+    pub fn connection_queued(&self, node: &str) {
+        if !self.responds_to_pings(node) {
+            let now = self.now();
+            self.state.lock().queued_at.entry(node.to_owned()).or_insert(now);
         }
     }
 
@@ -209,22 +220,24 @@ impl NodeLiveness {
         latest.map(|latest| second.is_some_and(|second| latest <= second + period))
     }
 
-    /// Returns the time of the node's last heartbeat, or `default_since` if it has sent none. Returns `None` while the
-    /// node responds to pings.
+    /// Returns the time of the node's last heartbeat, or `default_since` if it has sent none, or the later time that
+    /// [`NodeLiveness::connection_queued`] allows. Returns `None` while the node responds to pings.
     pub(super) fn silent_since(&self, node: &str, default_since: Timestamp) -> Option<Timestamp> {
-        self.state
-            .lock()
-            .heartbeats
-            .get(node)
-            .map_or(Some(default_since), |heartbeat| {
-                (!heartbeat.is_pinged).then_some(heartbeat.at)
-            })
+        let (now, state) = (self.now(), self.state.lock());
+        let since = match state.heartbeats.get(node) {
+            Some(heartbeat) if heartbeat.is_pinged => return None,
+            Some(heartbeat) => heartbeat.at,
+            None => default_since,
+        };
+        let queued_until = state.queued_at.get(node).map(|at| now.min(*at + RECONNECT_WITHIN));
+        queued_until.max(Some(since))
     }
 
     pub(super) fn remove(&self, node: &str) {
         let mut state = self.state.lock();
         state.heartbeats.remove(node);
         state.cannot_renew_at.remove(node);
+        state.queued_at.remove(node);
         state.connected_at.remove(node);
     }
 

@@ -94,11 +94,13 @@ impl NodeLifecycle {
         if self.liveness.runs_without_api(&node.name, self.grace, context.now) {
             return !self.liveness.does_api_work(context.now);
         }
+        let node_count =
+            || index::count(context.view, &NODES, Tag::Node).unwrap_or_else(|| context.view.list(&NODES, None).len());
         let mut blackout_at = self.blackout_at.lock();
         if self
             .liveness
             .are_all_silent(self.grace / 2, context.now)
-            .unwrap_or_else(|| context.view.list(&NODES, None).len() > 1)
+            .unwrap_or_else(|| node_count() > 1)
         {
             *blackout_at = Some(context.now);
         }
@@ -111,13 +113,16 @@ impl NodeLifecycle {
 pub(crate) struct EvictionsStop(Mutex<(bool, u64)>);
 
 impl EvictionsStop {
-    /// Returns the cached result of [`evictions_stop`]. It is reused until 1% of the nodes may have changed, so that an
-    /// outage of thousands of nodes does not list all nodes for each of them.
+    /// Returns the cached result of [`evictions_stop`]. It is reused, so that an outage of thousands of nodes does not
+    /// list all nodes for each of them.
     pub(crate) fn get(&self, view: &dyn Snapshot) -> bool {
         let mut cache = self.0.lock();
         if view.revision() >= cache.1 {
             let nodes = view.list(&NODES, None);
-            *cache = (evictions_stop(&nodes), view.revision() + nodes.len() as u64 / 100);
+            *cache = (
+                evictions_stop(&nodes),
+                view.revision() + plan::changes_before_recount(&nodes) as u64,
+            );
         }
         cache.0
     }

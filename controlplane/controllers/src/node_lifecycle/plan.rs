@@ -48,6 +48,17 @@ pub fn evictions_stop(nodes: &[Arc<Object>]) -> bool {
         && (unknown == nodes.len() || (unknown > 2 && unknown * 100 >= nodes.len() * UNHEALTHY_THRESHOLD_PERCENT))
 }
 
+/// Returns how many nodes may change before [`evictions_stop`] must be called again: the distance to the threshold, but
+/// at least 1% of the nodes. Fewer than 100 nodes are always counted again.
+pub(super) fn changes_before_recount(nodes: &[Arc<Object>]) -> usize {
+    let unknown = nodes.iter().filter(|node| NodeFacts::of(node).is_unknown).count();
+    let distance = (unknown * 100).abs_diff(nodes.len() * UNHEALTHY_THRESHOLD_PERCENT) / 100;
+    match nodes.len() / 100 {
+        0 => 0,
+        one_percent => distance.max(one_percent),
+    }
+}
+
 /// Returns whether the node became silent together with all others, so that it is probably still serving.
 pub(crate) fn is_in_blackout(node: &Value) -> bool {
     condition(node, "Ready").is_some_and(|ready| ready["message"] == BLACKOUT_MESSAGE)

@@ -311,6 +311,22 @@ fn a_running_agent_gets_time_to_find_a_new_leader() {
 }
 
 #[test]
+fn a_node_is_not_silent_while_its_first_connection_waits_for_those_of_others() {
+    let world = World::new(&["new", "pinged"]);
+    let liveness = &world.lifecycle.liveness;
+    liveness.record_ping("pinged", Duration::ZERO);
+    liveness.record_missed_ping("pinged");
+    liveness.connection_queued("pinged");
+    liveness.connection_queued("new");
+    world.cluster.advance(RECONNECT_WITHIN);
+    assert!(world.decide("new").is_empty() && !world.decide("pinged").is_empty());
+    assert_eq!(world.decide("new").requeue_after, Some(GRACE));
+    liveness.connection_queued("new");
+    world.cluster.advance(GRACE);
+    assert!(!world.decide("new").is_empty(), "a retry does not extend the wait");
+}
+
+#[test]
 fn a_node_that_responds_but_cannot_use_the_api_is_lost_late_and_only_if_others_can() {
     for do_others_renew in [true, false] {
         let world = World::new(&["a", "b"]);
