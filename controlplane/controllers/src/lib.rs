@@ -73,6 +73,8 @@ mod service_pods;
 mod stateful_set;
 mod storage_migration;
 pub mod taint_eviction;
+#[cfg(test)]
+mod tests;
 mod throttle;
 mod volumes;
 pub mod work_queue;

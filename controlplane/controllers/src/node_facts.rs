@@ -1,11 +1,12 @@
 //! The fields of a node that controllers read for every node or pod. They are kept with the object, because the parsed
 //! JSON of thousands of nodes does not fit into its cache.
 
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use serde_json::Value;
-use trierarch_api::Object;
-use trierarch_api::json::items;
+use trierarch_api::json::{at, items, str_field};
+use trierarch_api::{Object, Quantity};
 
 use crate::pod_facts::{condition, is_ready, ready_since};
 
@@ -17,12 +18,18 @@ pub(crate) struct NodeFacts {
     pub(crate) is_out_of_service: bool,
     pub(crate) taints: Vec<Value>,
     pub(crate) pod_cidr: Option<String>,
+    pub(crate) allocatable_cpu_millis: u64,
+    pub(crate) ipv4_addresses: Vec<Ipv4Addr>,
 }
 
 impl NodeFacts {
     pub(crate) fn of(node: &Object) -> Arc<Self> {
         node.derived(|| {
             let value = node.spec_and_status();
+            let cpu_millis = at(&value, "/status/allocatable/cpu")
+                .parse()
+                .map_or(0, Quantity::millis);
+            let addresses = items(&value["status"], "addresses");
             Self {
                 is_ready: is_ready(&value),
                 ready_since: ready_since(&value),
@@ -30,6 +37,10 @@ impl NodeFacts {
                 is_out_of_service: crate::pod_gc::is_out_of_service(&value),
                 taints: items(&value["spec"], "taints").cloned().collect(),
                 pod_cidr: value["spec"]["podCIDR"].as_str().map(str::to_owned),
+                allocatable_cpu_millis: cpu_millis.try_into().unwrap_or(0),
+                ipv4_addresses: addresses
+                    .filter_map(|entry| str_field(entry, "address").parse().ok())
+                    .collect(),
             }
         })
     }

@@ -63,15 +63,15 @@ pub(crate) async fn get_or_list(
     info: &RequestInfo,
     options: &Options,
 ) -> Result<Value, ApiError> {
-    let (plural, kind, node_name_pointer) = match (info.resource.as_str(), info.subresource.as_str()) {
+    let (plural, kind) = match (info.resource.as_str(), info.subresource.as_str()) {
         _ if !matches!(info.verb.as_str(), "get" | "list") => {
             return Err(ApiError::new(
                 Reason::MethodNotAllowed,
                 "metrics can only be read and listed",
             ));
         }
-        ("nodes", "") if info.namespace.is_empty() => ("nodes", "NodeMetrics", "/metadata/name"),
-        ("pods", "") => ("pods", "PodMetrics", "/spec/nodeName"),
+        ("nodes", "") if info.namespace.is_empty() => ("nodes", "NodeMetrics"),
+        ("pods", "") => ("pods", "PodMetrics"),
         _ => return Err(ApiError::no_such_path()),
     };
     let selector = LabelSelector::parse(options.get("labelSelector").unwrap_or_default())
@@ -89,7 +89,13 @@ pub(crate) async fn get_or_list(
             && selector.matches(&object.labels)
             && info.fields.matches(field)
     });
-    let node = |object: &Object| at(&object.value(), node_name_pointer).to_owned();
+    let node = |object: &Object| {
+        if object.kind.is_pods() {
+            object.pod().node.clone()
+        } else {
+            object.name.clone()
+        }
+    };
     let fetches: Vec<_> = BTreeSet::from_iter(objects.iter().map(|object| node(object)))
         .into_iter()
         .map(|node| fetch_summary(server, node))

@@ -35,7 +35,7 @@ fn disk_key(volume: &Object) -> Option<ObjectKey> {
 }
 
 fn node_key(attachment: &Object) -> ObjectKey {
-    ObjectKey::new(NODES, "", at(&attachment.value(), "/spec/nodeName"))
+    ObjectKey::new(NODES, "", &plan::Target::of(attachment).node)
 }
 
 fn all_disks(view: &dyn Snapshot) -> Vec<ObjectKey> {

@@ -22,8 +22,37 @@ const FORCE_DETACH_AFTER_SECONDS: i64 = 360;
 
 /// Returns the name under which nodes list the disk of a PersistentVolume, if a CSI driver serves it.
 pub(crate) fn disk_name(volume: &Object) -> Option<String> {
-    let source = &volume.value()["spec"]["csi"];
-    (!["", BUILT_IN].contains(&str_field(source, "driver"))).then(|| unique_name(source))
+    Disk::of(volume).0.clone()
+}
+
+/// The result of [`disk_name`]. Each plan visits all volumes and attachments, so it must not parse them.
+struct Disk(Option<String>);
+
+impl Disk {
+    fn of(volume: &Object) -> Arc<Self> {
+        volume.derived(|| {
+            let source = &volume.spec_and_status()["spec"]["csi"];
+            Self((!["", BUILT_IN].contains(&str_field(source, "driver"))).then(|| unique_name(source)))
+        })
+    }
+}
+
+/// The node and the PersistentVolume of a VolumeAttachment.
+pub(super) struct Target {
+    pub(super) node: String,
+    volume: String,
+}
+
+impl Target {
+    pub(super) fn of(attachment: &Object) -> Arc<Self> {
+        attachment.derived(|| {
+            let value = attachment.spec_and_status();
+            Self {
+                node: at(&value, "/spec/nodeName").to_owned(),
+                volume: at(&value, "/spec/source/persistentVolumeName").to_owned(),
+            }
+        })
+    }
 }
 
 /// Returns the unfinished pods that use a volume and are bound to a node.
@@ -52,7 +81,7 @@ pub(super) fn disk_attachments(
 ) -> Plan {
     let (mut plan, before) = (Plan::nothing(), std::mem::take(unneeded_since));
     let mut volumes = view.list(&VOLUMES, None);
-    volumes.retain(|volume| disk_name(volume).as_deref() == Some(name));
+    volumes.retain(|volume| Disk::of(volume).0.as_deref() == Some(name));
     let Some(first) = volumes.first().map(|volume| volume.value()) else {
         return plan;
     };
@@ -68,14 +97,11 @@ pub(super) fn disk_attachments(
 
     let mut attached = BTreeSet::new();
     for attachment in view.list(&ATTACHMENTS, None) {
-        let spec = &attachment.value()["spec"];
-        if !volumes
-            .iter()
-            .any(|volume| spec["source"]["persistentVolumeName"] == volume.name)
-        {
+        let target = Target::of(&attachment);
+        if !volumes.iter().any(|volume| target.volume == volume.name) {
             continue;
         }
-        let node = str_field(spec, "nodeName");
+        let node = target.node.as_str();
         attached.insert(node.to_owned());
         if attachment.deletion_timestamp.is_none() && pods.iter().all(|(pod, _)| pod.pod().node != node) {
             let since = *unneeded_since
@@ -125,14 +151,14 @@ pub(super) fn disk_attachments(
 /// Plans `status.volumesAttached` of a node: the disks that are attached to it and not being detached.
 pub(super) fn node_status(node: &Object, view: &dyn Snapshot) -> Plan {
     let disk = |attachment: &Arc<Object>| {
-        let value = attachment.value();
-        if value["spec"]["nodeName"] != node.name
-            || !flag(&value["status"], "attached")
+        let target = Target::of(attachment);
+        if target.node != node.name
+            || !flag(&attachment.value()["status"], "attached")
             || attachment.deletion_timestamp.is_some()
         {
             return None;
         }
-        disk_name(&*view.get(&VOLUMES, "", at(&value, "/spec/source/persistentVolumeName"))?)
+        disk_name(&*view.get(&VOLUMES, "", &target.volume)?)
     };
     let disks: BTreeSet<String> = view.list(&ATTACHMENTS, None).iter().filter_map(disk).collect();
     if items(&node.value()["status"], "volumesAttached")

@@ -10,10 +10,15 @@ use trierarch_api::json::{at, items, or, str_field, unset};
 use trierarch_api::kinds::autoscaler::source;
 use trierarch_api::{GroupResource, LabelSelector, Object, Quantity, Registry, Snapshot};
 
-use super::Readings;
 use super::startup::is_startup_usage;
+use super::{AUTOSCALERS, Readings};
+use crate::index::{self, Tag};
 use crate::pod_facts::{is_active, phase};
+use crate::resources::NODES;
 use crate::scalable::Scalable;
+
+/// Up to this many nodes, the autoscalers of a namespace always share one query for all its pods.
+const SHARED_QUERY_NODES_MAX: usize = 100;
 
 const API_SERVICES: GroupResource = GroupResource::new("apiregistration.k8s.io", "apiservices");
 
@@ -84,6 +89,15 @@ pub(super) fn custom_metrics_version(view: &dyn Snapshot) -> &'static str {
 }
 
 impl Workload<'_> {
+    /// Returns whether to query the metrics of only this workload's pods. A query contacts every node that runs one of
+    /// its pods, so separate queries are used while they add up to fewer requests than there are nodes.
+    fn has_own_query(&self) -> bool {
+        let nodes = index::count(self.view, &NODES, Tag::Node).unwrap_or(0);
+        let autoscalers = || self.view.list(&AUTOSCALERS, Some(self.namespace)).len();
+        let pods = || index::pods_matching(self.view, self.namespace, &self.target.selector).len();
+        nodes > SHARED_QUERY_NODES_MAX && autoscalers() * pods() < nodes
+    }
+
     /// Returns the proposal for a metric, or the reason and message for why there is none. Returns `None` while the
     /// metrics request is pending.
     pub(super) fn propose(
@@ -107,9 +121,12 @@ impl Workload<'_> {
             )
         };
         let pod_metrics = || {
+            let selector = self
+                .has_own_query()
+                .then(|| ("labelSelector", self.target.selector.to_string()));
             readings(
                 &format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods"),
-                &[],
+                selector.as_slice(),
             )
         };
         let (reason, reading) = match metric_type {

@@ -1,6 +1,7 @@
 //! Endpoint draining: notifies an agent once no node sends new connections to a terminating pod
 //! ([`trierarch_api::departure`]).
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
@@ -102,17 +103,24 @@ impl Controller for Departures {
         // Keep the first revision, because later changes of the slices do not concern this pod.
         let known = draining.get(key).filter(|known| known.uid == pod.uid);
         let revision = known.map_or(terminating_revision, |known| known.revision);
-        let lags = |node: &Object| {
+        let lagging_at = |node: &Object| {
             // Do not wait for a node that has never reported an applied revision.
-            let applied = || applied_revision(&*context.view.get(&LEASES, LEASE_NAMESPACE, &node.name)?);
-            NodeFacts::of(node).is_ready && applied().is_some_and(|applied| applied < revision)
+            let applied = applied_revision(&*context.view.get(&LEASES, LEASE_NAMESPACE, &node.name)?)?;
+            (applied < revision && NodeFacts::of(node).is_ready).then_some(applied)
         };
         // A node that lags for one pod probably lags for this one, which saves listing all nodes.
         let likely = known
             .or_else(|| draining.values().next())
             .and_then(|other| context.view.get(&NODES, "", &other.awaited_node));
-        let search = || context.view.list(&NODES, None).into_iter().find(|node| lags(node));
-        if let Some(node) = likely.filter(|node| lags(node)).or_else(search) {
+        // Nodes report at fixed intervals, so the one that has reported most recently is likely to catch up last.
+        let search = || {
+            let nodes = context.view.list(&NODES, None).into_iter();
+            let lagging = nodes.filter_map(|node| Some((lagging_at(&node)?, node)));
+            lagging
+                .min_by_key(|(applied, _)| Reverse(*applied))
+                .map(|(_, node)| node)
+        };
+        if let Some(node) = likely.filter(|node| lagging_at(node).is_some()).or_else(search) {
             draining.insert(
                 key.clone(),
                 Draining {

@@ -23,6 +23,9 @@ use crate::{conditions, keys};
 /// A pod that is still not deleted this long after its eviction was granted is counted again, as in Kubernetes.
 const DELETION_SECONDS_MAX: i64 = 120;
 
+/// Every change of a pod is compared with the selectors of all budgets in its namespace.
+struct CachedSelector(trierarch_api::LabelSelector);
+
 pub(crate) struct Budgets(pub(crate) Arc<Registry>);
 
 impl Controller for Budgets {
@@ -40,7 +43,12 @@ impl Controller for Budgets {
             keys.extend(
                 view.list(&BUDGETS, Some(&pod.namespace))
                     .iter()
-                    .filter(|budget| selector(budget).matches(&pod.labels))
+                    .filter(|budget| {
+                        budget
+                            .derived(|| CachedSelector(selector(budget)))
+                            .0
+                            .matches(&pod.labels)
+                    })
                     .map(|budget| budget.key()),
             );
         }

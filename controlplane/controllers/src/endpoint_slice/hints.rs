@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use trierarch_api::json::{at, items, str_field};
+use trierarch_api::Object;
+use trierarch_api::json::{at, str_field};
 use trierarch_api::kinds::service::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
-use trierarch_api::{Object, Quantity};
 
 use super::ZONE;
+use crate::node_facts::NodeFacts;
 
 /// The greatest load of a zone's endpoints, in percent of the average.
 const LOAD_PERCENT_MAX: u128 = 120;
@@ -47,12 +48,10 @@ pub(super) struct NodeWeight<'a> {
 impl<'a> NodeWeight<'a> {
     /// Returns `None` for a master and for a node that is not ready.
     pub(super) fn of(node: &'a Object) -> Option<Self> {
-        let status = &node.value()["status"];
-        let is_ready = items(status, "conditions").any(|one| one["type"] == "Ready" && one["status"] == "True");
-        let cpu_millis = at(status, "/allocatable/cpu").parse().map_or(0, Quantity::millis);
-        (is_ready && !MASTER_LABELS.iter().any(|label| node.labels.contains_key(*label))).then(|| Self {
+        let facts = NodeFacts::of(node);
+        (facts.is_ready && !MASTER_LABELS.iter().any(|label| node.labels.contains_key(*label))).then(|| Self {
             zone: node.labels.get(ZONE).map_or("", String::as_str),
-            cpu_millis: cpu_millis.try_into().unwrap_or(0),
+            cpu_millis: facts.allocatable_cpu_millis,
         })
     }
 }

@@ -15,8 +15,10 @@ use crate::runner::{Context, Controller};
 const OLD_EVENTS: &str = "old-events";
 /// The interval between checks. Expired Events are deleted in batches rather than individually.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);
-/// The maximum number of deletes in one plan.
+/// The maximum number of deletes in one plan, unless there are very many Events.
 const DELETE_BATCH_MAX: usize = 500;
+/// A plan may delete one in this many Events. Each plan lists all Events, so a fixed size would take quadratic time.
+const EVENTS_PER_DELETE: usize = 20;
 
 /// The controller that deletes expired Events.
 pub struct EventTtl {
@@ -62,17 +64,14 @@ impl Controller for EventTtl {
         let is_expired = |event: &Object| {
             event.creation_timestamp.is_none_or(is_older_than_ttl) && last_seen(event).is_some_and(is_older_than_ttl)
         };
+        let events = context.view.list(&EVENTS, None);
+        let batch_max = DELETE_BATCH_MAX.max(events.len() / EVENTS_PER_DELETE);
         // Skip Events that a finalizer holds. They would be deleted repeatedly and could fill every batch.
-        let old = context
-            .view
-            .list(&EVENTS, None)
+        let old = events
             .into_iter()
             .filter(|event| event.deletion_timestamp.is_none() && is_expired(event));
-        let actions: Vec<Action> = old
-            .take(DELETE_BATCH_MAX)
-            .map(|event| Action::delete_now(&event))
-            .collect();
-        let requeue_after = Some(if actions.len() < DELETE_BATCH_MAX {
+        let actions: Vec<Action> = old.take(batch_max).map(|event| Action::delete_now(&event)).collect();
+        let requeue_after = Some(if actions.len() < batch_max {
             CHECK_INTERVAL.min(self.ttl)
         } else {
             Duration::ZERO

@@ -12,13 +12,14 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use trierarch_api::address_range::{self, AddressRange, CONDITION, INGRESS_SERVICE, NAMESPACE, RANGE_SERVICE};
 use trierarch_api::ingress::{self, INGRESSES};
-use trierarch_api::json::{items, str_field};
+use trierarch_api::json::items;
 use trierarch_api::node_ports::{ASSIGNED_CONDITION, PortRequest};
 use trierarch_api::snapshot::Change;
 use trierarch_api::{Object, ObjectKey, Snapshot};
 
 use self::allocation::{Allocation, Outcome, Request, allocate};
 use crate::action::{Action, Plan, Report, StatusWrite};
+use crate::node_facts::NodeFacts;
 use crate::resources::{ENDPOINT_SLICES, NODES, SERVICES};
 use crate::runner::{Context, Controller};
 use crate::{conditions, keys};
@@ -54,8 +55,7 @@ pub(crate) fn ingress_address(view: &dyn Snapshot) -> Option<Ipv4Addr> {
 }
 
 fn node_addresses(node: &Object) -> Vec<Ipv4Addr> {
-    let value = node.value();
-    Vec::from_iter(items(&value["status"], "addresses").filter_map(|entry| str_field(entry, "address").parse().ok()))
+    NodeFacts::of(node).ipv4_addresses.clone()
 }
 
 fn create_ingress_service() -> Action {

@@ -224,7 +224,7 @@ impl Controller for GarbageCollector {
         let Some(object) = context.get(key).or_else(listed) else {
             return Plan::nothing();
         };
-        let owners = object
+        let owners: Vec<_> = object
             .owner_references
             .iter()
             .map(|owner| {
@@ -234,9 +234,13 @@ impl Controller for GarbageCollector {
                 )
             })
             .collect();
-        let dependents = self
-            .dependents(&object.uid, context.view)
+        // Each deleted pod queues its owner, which may have thousands of others.
+        let needs_dependents =
+            waits_for_dependents(&object) || owners.iter().any(|(_, state)| *state == OwnerState::Waiting);
+        let dependents = needs_dependents
+            .then(|| self.dependents(&object.uid, context.view))
             .into_iter()
+            .flatten()
             .map(|dependent| {
                 let blocks = dependent
                     .owner_references

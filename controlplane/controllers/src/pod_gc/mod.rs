@@ -20,11 +20,14 @@ const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const QUARANTINE: Duration = Duration::from_secs(2);
 /// The key under which finished pods are counted.
 const FINISHED_PODS_KEY: &str = "finished-pods";
+/// Finding the oldest finished pods lists all pods. The pause after each scan keeps the average below this rate.
+const SCANNED_PODS_PER_SECOND: u64 = 10_000;
 
 /// The pod garbage collector. Its keys are nodes, terminating pods that were never scheduled, and one key for all
 /// finished pods.
 pub struct PodGc {
     finished_max: usize,
+    next_scan: parking_lot::Mutex<jiff::Timestamp>,
     missing_since: parking_lot::Mutex<std::collections::HashMap<String, jiff::Timestamp>>,
 }
 
@@ -33,6 +36,7 @@ impl PodGc {
     pub fn new(finished_max: usize) -> Self {
         Self {
             finished_max,
+            next_scan: parking_lot::Mutex::default(),
             missing_since: parking_lot::Mutex::default(),
         }
     }
@@ -119,12 +123,14 @@ impl Controller for PodGc {
             if index::count(context.view, &PODS, Tag::FinishedPod).is_some_and(|count| count <= self.finished_max) {
                 return plan;
             }
-            let mut finished: Vec<_> = context
-                .view
-                .list(&PODS, None)
-                .into_iter()
-                .filter(|pod| pod.pod().is_finished())
-                .collect();
+            let mut next_scan = self.next_scan.lock();
+            if context.now < *next_scan {
+                plan.requeue_in(next_scan.duration_since(context.now).unsigned_abs());
+                return plan;
+            }
+            let pods = context.view.list(&PODS, None);
+            *next_scan = context.now + Duration::from_secs(pods.len() as u64 / SCANNED_PODS_PER_SECOND);
+            let mut finished = Vec::from_iter(pods.iter().filter(|pod| pod.pod().is_finished()));
             let surplus = finished.len().saturating_sub(self.finished_max);
             finished.sort_by_key(|pod| pod.creation_timestamp);
             plan.actions = finished[..surplus].iter().map(|pod| Action::delete_now(pod)).collect();

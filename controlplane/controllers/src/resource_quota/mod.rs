@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use jiff::Timestamp;
 use serde_json::json;
 use trierarch_api::quota::{self, Amounts};
 use trierarch_api::snapshot::Change;
@@ -77,20 +78,26 @@ impl Controller for ResourceQuotas {
         let value = quota.value();
         let hard = quota::amounts(&value["spec"]["hard"]);
         let mut used: Amounts = hard.keys().map(|name| (name.clone(), Quantity::ZERO)).collect();
+        let has_scopes = ["scopes", "scopeSelector"]
+            .iter()
+            .any(|field| !value["spec"][field].is_null());
         for kind in self.counted_kinds() {
             let limits = quota::matching_resources(&kind, &value["spec"]["hard"]);
             if limits.is_empty() {
                 continue;
             }
             for object in context.view.list(&kind.storage(), Some(&key.namespace)) {
-                let object = object.value();
-                if !quota::in_scope(&value, &kind, &object) {
+                if has_scopes && !quota::in_scope(&value, &kind, &object.value()) {
                     continue;
                 }
-                let mut usage = quota::usage(&kind, &object, context.now);
-                usage.retain(|name, _| limits.contains(name));
-                quota::add(&mut used, &usage);
-                if let Some(left) = quota::ends_at(&object)
+                let usage = Usage::of(&kind, &object, context.now);
+                for (name, amount) in usage.amounts.iter().filter(|(name, _)| limits.contains(name)) {
+                    if let Some(sum) = used.get_mut(name) {
+                        *sum = sum.plus(*amount);
+                    }
+                }
+                if let Some(left) = usage
+                    .ends_at
                     .map(|end| end.duration_since(context.now))
                     .and_then(|d| Duration::try_from(d).ok())
                 {
@@ -101,6 +108,31 @@ impl Controller for ResourceQuotas {
         let status = json!({"hard": quota::to_json(&hard), "used": quota::to_json(&used)});
         plan.status = StatusWrite::if_changed(&quota, &status);
         plan
+    }
+}
+
+/// What one object adds to the usage of its namespace.
+struct Usage {
+    amounts: Box<[(String, Quantity)]>,
+    ends_at: Option<Timestamp>,
+}
+
+impl Usage {
+    /// The result is kept with the object, because every change in a namespace sums up all its objects again. Only the
+    /// usage of a terminating object depends on the time.
+    fn of(kind: &Kind, object: &Object, now: Timestamp) -> Arc<Self> {
+        let compute = || {
+            let value = object.value_without_caching();
+            Self {
+                amounts: quota::usage(kind, &value, now).into_iter().collect(),
+                ends_at: quota::ends_at(&value),
+            }
+        };
+        if object.deletion_timestamp.is_none() && kind.stored_as.is_none() {
+            object.derived(compute)
+        } else {
+            Arc::new(compute())
+        }
     }
 }
 

@@ -108,7 +108,7 @@ impl Controller for Volumes {
             );
         }
         // A released volume may wait for a node to remove its data.
-        if change.resource == NODES && change.old.is_some() != change.new.is_some() {
+        if change.resource == NODES && change.new.is_none() {
             keys.extend(keys::all(view, &VOLUMES, None));
         }
     }
