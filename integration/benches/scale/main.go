@@ -42,7 +42,10 @@ func main() {
 	}
 	// A second thread would spend CPU time on looking for work.
 	runtime.GOMAXPROCS(1)
-	debug.SetGCPercent(200)
+	// With 5,000 nodes, a garbage collection delays this program's requests by a second or two, which would be
+	// reported as the server's latency. It therefore runs between the phases, and within one only at this limit.
+	debug.SetGCPercent(-1)
+	debug.SetMemoryLimit(int64(500+*size*3/2) << 20)
 	go enforceLimits()
 	phase("start", start)
 	term := metric("trierarch_raft_term")
@@ -57,8 +60,10 @@ func main() {
 	settle()
 	phase("idle", func() { time.Sleep(*period) })
 	isProbing.Store(true)
+	phase("list all pods in pages of 500", listPods)
 	phase("rollout", rollOut)
 	phase(fmt.Sprintf("lose %d nodes", *size/10), loseNodes)
+	phase("start a DaemonSet", startDaemonSet)
 	if isKubernetes() {
 		restartKubernetesControllers()
 		phase("restart the controllers and the scheduler", awaitControllers)
@@ -169,6 +174,22 @@ func churnWithWatchers() {
 		}
 	})
 	phase("churn with these watchers", churn)
+}
+
+func listPods() {
+	for token, isFirst := "", true; isFirst || token != ""; isFirst = false {
+		_, page := admin.call("page", "GET", "/api/v1/pods?limit=500&continue="+token, "")
+		token = field(page, `"continue`)
+	}
+}
+
+func startDaemonSet() {
+	const sets = "/apis/apps/v1/namespaces/kube-system/daemonsets"
+	admin.write("POST", sets, daemonSetObject)
+	await(func() bool {
+		_, set := admin.try("GET", sets+"/daemon", "")
+		return int(number(after(set, `"numberReady":`))) >= *size-*size/10
+	})
 }
 
 // rollOut replaces two pods for each node.

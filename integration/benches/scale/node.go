@@ -153,8 +153,8 @@ func (n *node) runPods() {
 			return
 		}
 		p, weight := pods[path], int64(1)
-		if namespace == "default" {
-			weight = 0 // Probes are not part of the load.
+		if namespace == "default" || namespace == "kube-system" {
+			weight = 0 // Only the pods of the load's Deployments are counted.
 		}
 		if p == nil {
 			p = &pod{started: make(chan struct{})}

@@ -54,6 +54,10 @@ func runningStatus(host string, serial int64) string {
 const podSpec = `{"containers":[{"name":"app","image":"example.test/app:1",
 "resources":{"requests":{"cpu":"10m","memory":"10M"}}}]}`
 
+const daemonSetObject = `{"apiVersion":"apps/v1","kind":"DaemonSet","metadata":{"name":"daemon"},
+"spec":{"selector":{"matchLabels":{"app":"daemon"}},"template":{"metadata":{"labels":{"app":"daemon"}},
+"spec":` + podSpec + `}}}`
+
 type deployment struct {
 	namespace, name string
 	replicas        int

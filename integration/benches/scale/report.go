@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"os/exec"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -79,6 +80,7 @@ func phase(name string, run func()) {
 	current.Unlock()
 	run()
 	report()
+	runtime.GC()
 }
 
 func report() {
