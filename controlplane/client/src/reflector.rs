@@ -176,7 +176,8 @@ async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
     trim: Box<Trim<T>>,
 ) {
     const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
-    const MAX_BACKOFF: Duration = Duration::from_secs(2);
+    /// Jitter lengthens each pause by up to the same amount again.
+    const MAX_BACKOFF: Duration = Duration::from_secs(1);
     /// A watch that lasts this long counts as healthy. The value is longer than a failed connection attempt takes.
     const HEALTHY_WATCH_DURATION: Duration = Duration::from_secs(10);
     let mut backoff = INITIAL_BACKOFF;
@@ -187,6 +188,11 @@ async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
             None => list(&client, &path, &shared, &*trim).await,
             Some(from_version) => watch(&client, &path, from_version, &shared, &*trim, &mut backoff).await,
         };
+        // Only a watch that delivers events or stays open resets the backoff. This prevents a busy loop against a
+        // server that serves lists but closes every watch immediately.
+        if is_watch && started_at.elapsed() > HEALTHY_WATCH_DURATION {
+            backoff = INITIAL_BACKOFF;
+        }
         let has_failed = outcome.is_err();
         version = outcome.map_or_else(
             |WatchFailure {
@@ -201,14 +207,9 @@ async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
             },
             Some,
         );
-        // Only a watch that delivers events or stays open resets the backoff. This prevents a busy loop against a
-        // server that serves lists but closes every watch immediately.
-        if is_watch && started_at.elapsed() > HEALTHY_WATCH_DURATION {
-            backoff = INITIAL_BACKOFF;
-        }
         if has_failed || is_watch {
-            // All clients of a master fail at the same moment.
-            tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..=1.0))).await;
+            // All clients of a master fail at the same moment, and must not retry together.
+            tokio::time::sleep(backoff.mul_f64(rand::random_range(1.0..=2.0))).await;
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
@@ -371,7 +372,7 @@ mod tests {
         };
         let started_at = tokio::time::Instant::now();
         let _reflector = Reflector::<Value>::start(Client::new(config).unwrap(), "/things");
-        // The list, and four watches with pauses of 50, 100 and 200 ms between them, which jitter may halve.
+        // The list, and four watches with pauses of 50, 100 and 200 ms between them.
         for body in ["{}", "", "", "", ""] {
             let (mut stream, _) = listener.accept().await.unwrap();
             assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
@@ -381,6 +382,6 @@ mod tests {
             );
             stream.write_all(response.as_bytes()).await.unwrap();
         }
-        assert!(started_at.elapsed() >= Duration::from_millis(175));
+        assert!(started_at.elapsed() >= Duration::from_millis(350));
     }
 }
