@@ -9,6 +9,9 @@ use crate::placed_labels::PlacedLabels;
 use crate::pod::PodInfo;
 use crate::snapshot::NodeRow;
 
+/// How many of a selector's requirements are looked up. Any one gives a correct result, and a pod may have thousands.
+const REQUIREMENTS_MAX: usize = 8;
+
 /// The index stays empty until a pod with such a constraint is scheduled.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LabelIndex {
@@ -44,7 +47,9 @@ impl LabelIndex {
     /// Returns the rows that may have matching pods, or `None` if any row may.
     pub(crate) fn rows_matching(&self, namespaces: &[String], selector: &LabelSelector) -> Option<BTreeSet<usize>> {
         let keys = selector.requirements().iter().map(|requirement| &requirement.key);
-        let labels = keys.filter_map(|key| Some((key, selector.exact(key)?)));
+        let labels = keys
+            .take(REQUIREMENTS_MAX)
+            .filter_map(|key| Some((key, selector.exact(key)?)));
         let counts_by_label = labels.filter(|_| self.is_built).map(|(key, value)| {
             let hashes = namespaces.iter().map(|namespace| self.hash(namespace, key, value));
             Vec::from_iter(hashes.filter_map(|hash| self.rows.get(&hash)))
