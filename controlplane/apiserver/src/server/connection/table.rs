@@ -108,7 +108,7 @@ impl<T> ConnectionTable<T> {
     /// Adds a connection. Returns its number and the connection that was evicted to make space, if any.
     fn insert(&mut self, limits: Limits, from: IpAddr, close_handle: T) -> (u64, Option<T>) {
         // When another master fails, all its nodes are in their handshakes at the same time.
-        let unauthenticated_max = limits.unauthenticated + self.nodes;
+        let unauthenticated_max = limits.unauthenticated.saturating_add(self.nodes);
         let full = self.count() >= limits.total || self.unauthenticated.members.len() >= unauthenticated_max;
         let mut evicted = if full { self.unauthenticated.evict() } else { None };
         if full && evicted.is_none() {
