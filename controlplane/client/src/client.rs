@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 use trierarch_api::{ApiError, Reason};
 
+use crate::freshness::Freshness;
 use crate::route::{Connections, Route};
 use crate::servers::Servers;
 
@@ -155,6 +156,7 @@ struct Inner {
     /// The connections that are used instead of `http` when the route is not direct.
     routed_connections: Connections,
     servers: Arc<Mutex<Servers>>,
+    freshness: Freshness,
 }
 
 /// A Kubernetes API client. It is cheap to clone, and clones share connections.
@@ -221,7 +223,13 @@ impl Client {
             http,
             routed_connections: Connections::default(),
             servers,
+            freshness: Freshness::default(),
         })))
+    }
+
+    /// Returns the tracker of the reflectors that use this client or its clones.
+    pub fn freshness(&self) -> Freshness {
+        self.0.freshness.clone()
     }
 
     /// Returns the client's configuration.

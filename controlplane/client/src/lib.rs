@@ -7,6 +7,7 @@
 
 pub mod client;
 mod deprecated;
+pub mod freshness;
 pub mod join;
 pub mod kubeconfig;
 pub mod observer;

@@ -15,6 +15,7 @@ use tokio::sync::watch as signal;
 use trierarch_api::Reason;
 
 use crate::client::{Client, Error, Request};
+use crate::freshness::Tracked;
 use crate::watch::WatchEvent;
 
 /// The objects of a collection by `(namespace, name)`.
@@ -182,11 +183,12 @@ async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
     const HEALTHY_WATCH_DURATION: Duration = Duration::from_secs(10);
     let mut backoff = INITIAL_BACKOFF;
     let mut version: Option<String> = None;
+    let tracked = client.freshness().track(&path);
     loop {
         let (started_at, is_watch) = (tokio::time::Instant::now(), version.is_some());
         let outcome = match version.take() {
-            None => list(&client, &path, &shared, &*trim).await,
-            Some(from_version) => watch(&client, &path, from_version, &shared, &*trim, &mut backoff).await,
+            None => list(&client, &path, &shared, &*trim, &tracked).await,
+            Some(from_version) => watch(&client, &path, from_version, &shared, &*trim, &tracked, &mut backoff).await,
         };
         // Only a watch that delivers events or stays open resets the backoff. This prevents a busy loop against a
         // server that serves lists but closes every watch immediately.
@@ -200,6 +202,7 @@ async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
                  resume_version: resume,
              }| {
                 tracing::debug!(path, %error, "List or watch failed");
+                tracked.failed(error.to_string());
                 if error.reason() == Some(Reason::TooManyRequests) {
                     backoff = MAX_BACKOFF;
                 }
@@ -226,6 +229,7 @@ async fn list<T: DeserializeOwned + Send + Sync>(
     path: &str,
     shared: &Shared<T>,
     trim: &Trim<T>,
+    tracked: &Tracked,
 ) -> Result<String, WatchFailure> {
     let relist_failure = |error| WatchFailure {
         error,
@@ -236,15 +240,18 @@ async fn list<T: DeserializeOwned + Send + Sync>(
     let list: List<'_> = serde_json::from_slice(&response.body).map_err(decode_failure)?;
     let version = list.metadata["resourceVersion"].as_str().unwrap_or("0").to_owned();
     let mut objects = Reflected::new();
+    tracked.forget_skipped(|_| true);
     for item in list.items.unwrap_or_default() {
         insert(
             &mut objects,
             serde_json::from_str(item.get()).map_err(decode_failure)?,
             trim,
+            tracked,
         );
         tokio::task::coop::consume_budget().await;
     }
     shared.replace(objects);
+    tracked.caught_up();
     shared.set_version(&version);
     shared.changes.send_modify(|count| *count += 1);
     Ok(version)
@@ -256,6 +263,7 @@ async fn watch<T: DeserializeOwned + Send + Sync>(
     from_version: String,
     shared: &Shared<T>,
     trim: &Trim<T>,
+    tracked: &Tracked,
     backoff: &mut Duration,
 ) -> Result<String, WatchFailure> {
     let separator = if path.contains('?') { '&' } else { '?' };
@@ -265,6 +273,7 @@ async fn watch<T: DeserializeOwned + Send + Sync>(
         Ok(events) => events,
         Err(error) => return Err(watch_failure(error, version)),
     };
+    tracked.caught_up();
     while let Some(event) = events.next().await {
         let event = match event {
             Ok(event) => event,
@@ -278,7 +287,7 @@ async fn watch<T: DeserializeOwned + Send + Sync>(
         let mut current = shared.objects.write();
         match event {
             WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-                insert(Arc::make_mut(&mut current), object, trim)
+                insert(Arc::make_mut(&mut current), object, trim, tracked)
             }
             WatchEvent::Deleted(_) => {
                 Arc::make_mut(&mut current).remove(&changed_key);
@@ -314,7 +323,7 @@ fn key(object: &Value) -> (String, String) {
     (text("namespace"), text("name"))
 }
 
-fn insert<T: DeserializeOwned>(objects: &mut Reflected<T>, mut object: Value, trim: &Trim<T>) {
+fn insert<T: DeserializeOwned>(objects: &mut Reflected<T>, mut object: Value, trim: &Trim<T>, tracked: &Tracked) {
     let key = key(&object);
     // `managedFields` makes up half of most objects, and only the API server needs it.
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
@@ -326,7 +335,8 @@ fn insert<T: DeserializeOwned>(objects: &mut Reflected<T>, mut object: Value, tr
             objects.insert(key, Arc::new(typed));
         }
         Err(error) => {
-            tracing::warn!(namespace = key.0, name = key.1, %error, "Ignored an object that cannot be decoded")
+            tracing::warn!(namespace = key.0, name = key.1, %error, "Ignored an object that cannot be decoded");
+            tracked.skipped(&key, error.to_string());
         }
     }
 }
