@@ -86,8 +86,13 @@ pub fn connect(globals: &Globals) -> anyhow::Result<Connection> {
     } else {
         timeout
     };
+    let client = Client::with_route(resolved.config, resolved.route)?;
+    // With `--server`, the user wants the response of exactly that master.
+    if globals.server.is_none() {
+        client.allow_discovery();
+    }
     Ok(Connection {
-        client: Client::with_route(resolved.config, resolved.route)?,
+        client,
         namespace: globals.namespace.clone().unwrap_or(resolved.namespace),
     })
 }

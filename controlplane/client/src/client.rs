@@ -1,18 +1,24 @@
-//! The API client. It keeps one HTTP/2 connection per master and fails over to the next master when one is unreachable.
+//! The API client. It keeps one HTTP/2 connection per master and fails over to the next master when one fails.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::OptionFuture;
 use futures::{Stream, TryStreamExt};
-use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use trierarch_api::{ApiError, Reason};
 
+use crate::failover::{self, Choice, Failover, NoResponse};
 use crate::freshness::Freshness;
+use crate::pool::Pool;
 use crate::route::{Connections, Route};
 use crate::servers::Servers;
+
+/// The timeout of a request that only serves to choose a master.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Provides the bearer token. It is called before each request, so the token can rotate.
 pub type TokenSource = Arc<dyn Fn() -> Option<String> + Send + Sync>;
@@ -152,10 +158,11 @@ pub struct Response {
 struct Inner {
     config: Config,
     route: Route,
-    http: reqwest::Client,
-    /// The connections that are used instead of `http` when the route is not direct.
+    pool: Pool,
+    /// The connections that are used instead of `pool` when the route is not direct.
     routed_connections: Connections,
-    servers: Arc<Mutex<Servers>>,
+    failover: Arc<Failover>,
+    may_discover: AtomicBool,
     freshness: Freshness,
 }
 
@@ -178,7 +185,7 @@ impl Client {
     /// Returns the same errors as [`Client::new`].
     pub fn with_route(config: Config, route: Route) -> Result<Self, Error> {
         let servers = Servers::new(&config.servers).ok_or_else(|| Error::Config("no server address".to_owned()))?;
-        Self::from_parts(config, route, Arc::new(Mutex::new(servers)))
+        Self::from_parts(config, route, Arc::new(Failover::new(servers)))
     }
 
     /// Creates a client for use on another Tokio runtime, because a connection belongs to the runtime that opened it.
@@ -187,42 +194,25 @@ impl Client {
     /// # Errors
     /// Returns the same errors as [`Client::new`].
     pub fn with_own_connections(&self, timeout: Duration) -> Result<Self, Error> {
-        Self::from_parts(
-            Config {
-                timeout,
-                ..self.0.config.clone()
-            },
-            self.0.route.clone(),
-            Arc::clone(&self.0.servers),
-        )
+        let config = Config {
+            timeout,
+            ..self.0.config.clone()
+        };
+        let client = Self::from_parts(config, self.0.route.clone(), Arc::clone(&self.0.failover))?;
+        if self.0.may_discover.load(Ordering::Relaxed) {
+            client.allow_discovery();
+        }
+        Ok(client)
     }
 
-    fn from_parts(config: Config, route: Route, servers: Arc<Mutex<Servers>>) -> Result<Self, Error> {
-        let mut tls = (*config.tls).clone();
-        tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        let http = reqwest::Client::builder()
-            .tls_backend_preconfigured(tls)
-            .no_proxy()
-            .user_agent(config.user_agent.clone())
-            .connect_timeout(Duration::from_secs(3))
-            .pool_idle_timeout(Duration::from_secs(90))
-            // TCP keepalive detects a dead host within 5 s, without waking a process on either side.
-            .tcp_keepalive(Duration::from_secs(2))
-            .tcp_keepalive_interval(Duration::from_secs(1))
-            .tcp_user_timeout(Duration::from_secs(5))
-            // HTTP/2 pings detect a server process that hangs.
-            .http2_keep_alive_interval(Duration::from_secs(15))
-            .http2_keep_alive_timeout(Duration::from_secs(3))
-            .http2_keep_alive_while_idle(false)
-            .http2_adaptive_window(true)
-            .build()
-            .map_err(|e| Error::Config(format_error_chain(&e)))?;
+    fn from_parts(config: Config, route: Route, failover: Arc<Failover>) -> Result<Self, Error> {
         Ok(Self(Arc::new(Inner {
+            pool: Pool::new(&config, failover.choice().has_alternatives)?,
             config,
             route,
-            http,
             routed_connections: Connections::default(),
-            servers,
+            failover,
+            may_discover: AtomicBool::new(false),
             freshness: Freshness::default(),
         })))
     }
@@ -253,17 +243,19 @@ impl Client {
 
     /// Returns the server that is currently tried first, whether configured or discovered.
     pub fn current_server(&self) -> String {
-        self.0.servers.lock().first().to_owned()
+        self.0.failover.choice().server
     }
 
     /// Returns all known servers in the order in which they are tried.
     pub fn servers(&self) -> Vec<String> {
-        self.0.servers.lock().all()
+        self.0.failover.servers()
     }
 
     /// Adds the addresses of live masters. They are tried next if the current server fails.
     pub fn learn_servers(&self, live_servers: &[String]) {
-        self.0.servers.lock().learn(live_servers, &self.0.config.servers);
+        self.0
+            .failover
+            .update(|servers| servers.learn(live_servers, &self.0.config.servers));
     }
 
     /// Makes the next request start with the next server.
@@ -271,30 +263,133 @@ impl Client {
         self.server_failed(&self.current_server());
     }
 
-    pub(crate) fn server_failed(&self, server: &str) {
-        self.0.servers.lock().mark_failed(server);
+    /// Lets the client ask a master that cannot serve current data for the addresses of the other masters. That needs the
+    /// permission to read `/raft/v1/status`.
+    pub fn allow_discovery(&self) {
+        self.0.may_discover.store(true, Ordering::Relaxed);
     }
 
-    async fn send(&self, request: &Request, timeout: Option<Duration>) -> Result<reqwest::Response, Error> {
-        let mut last_error = None;
-        for server in self.servers() {
-            let began = tokio::time::Instant::now();
-            let outcome = self.send_to(&server, request, timeout).await;
-            let status = outcome.as_ref().ok().map(reqwest::Response::status);
-            crate::observer::report(&request.method, status, began.elapsed());
-            match outcome {
-                Err(Error::Transport { server, reason, unsent }) => {
+    /// Makes `server` the current server if it is ready, and returns whether it is. Reflectors follow within seconds.
+    pub async fn move_to(&self, server: &str) -> bool {
+        let response = self
+            .send_to(server, &Request::get("/readyz"), Some(PROBE_TIMEOUT))
+            .await;
+        let is_ready = response.is_ok_and(|response| response.status().is_success());
+        if is_ready {
+            self.0.failover.update(|servers| servers.prefer(server));
+        }
+        is_ready
+    }
+
+    /// Completes a few seconds after the client has stopped using `server`. Long operations use this to start again
+    /// on the new server.
+    pub async fn left_server(&self, server: &str) {
+        let from = Choice {
+            server: server.to_owned(),
+            ..self.0.failover.choice()
+        };
+        self.0.failover.changed(&from).await;
+    }
+
+    pub(crate) fn failover(&self) -> &Failover {
+        &self.0.failover
+    }
+
+    pub(crate) fn server_failed(&self, server: &str) {
+        self.0.failover.update(|servers| servers.mark_failed(server));
+    }
+
+    /// Tries the servers in turn, and returns a response and the server that sent it. `timeout` applies to each attempt
+    /// including its body, and `head_timeout` to each wait for the response's head.
+    async fn send(
+        &self,
+        request: &Request,
+        timeout: Option<Duration>,
+        head_timeout: Option<Duration>,
+    ) -> Result<(reqwest::Response, String), Error> {
+        let (mut failures, mut refused, mut refusal) = (Vec::<NoResponse>::new(), Vec::new(), None);
+        while let Some(server) = self
+            .servers()
+            .into_iter()
+            .find(|server| !refused.contains(server) && failures.iter().all(|failure| failure.server != *server))
+        {
+            match self.attempt(&server, request, timeout, head_timeout).await {
+                Ok(response) if failover::is_refusal(response.status(), response.headers()) => {
+                    if response.status() == http::StatusCode::UNAUTHORIZED {
+                        self.0.pool.authenticate_again();
+                    } else if refused.is_empty() && request.path.starts_with("/api") {
+                        Box::pin(self.discover(&server)).await;
+                    }
+                    refused.push(server.clone());
+                    // The body is read now, because the request's timeout may pass during the next attempts.
+                    let (status, headers) = (response.status(), response.headers().clone());
+                    let body = tokio::time::timeout(PROBE_TIMEOUT, response.bytes()).await;
+                    let mut kept = http::Response::new(body.ok().and_then(Result::ok).unwrap_or_default());
+                    (*kept.status_mut(), *kept.headers_mut()) = (status, headers);
+                    refusal.get_or_insert((kept.into(), server));
+                }
+                Ok(response) => {
+                    self.0.failover.served(&refused);
+                    return Ok((response, server));
+                }
+                Err(Error::Transport { reason, unsent, .. }) => {
                     self.server_failed(&server);
-                    let is_safe_to_retry = unsent || request.method == http::Method::GET;
-                    last_error = Some(Error::Transport { server, reason, unsent });
-                    if !is_safe_to_retry {
-                        break;
+                    failures.push(NoResponse { server, reason, unsent });
+                    if !unsent && request.method != http::Method::GET {
+                        return Err(failover::combine(failures));
                     }
                 }
-                other => return other,
+                Err(error) => return Err(error),
             }
         }
-        Err(last_error.unwrap_or_else(|| Error::Config("no server address".to_owned())))
+        self.0.failover.all_failed();
+        refusal.ok_or_else(|| failover::combine(failures))
+    }
+
+    /// Sends a request to one server, and reports it to the process's observer.
+    async fn attempt(
+        &self,
+        server: &str,
+        request: &Request,
+        timeout: Option<Duration>,
+        head_timeout: Option<Duration>,
+    ) -> Result<reqwest::Response, Error> {
+        let began = tokio::time::Instant::now();
+        let outcome = tokio::select! {
+            outcome = self.send_to(server, request, timeout) => outcome,
+            Some(()) = OptionFuture::from(head_timeout.map(tokio::time::sleep)) => Err(Error::Transport {
+                server: server.to_owned(),
+                reason: "timed out waiting for the response".to_owned(),
+                unsent: false,
+            }),
+        };
+        let status = outcome.as_ref().ok().map(reqwest::Response::status);
+        crate::observer::report(&request.method, status, began.elapsed());
+        outcome
+    }
+
+    /// Adds the masters that `server` knows to the server list, if discovery is allowed. Failures are ignored.
+    async fn discover(&self, server: &str) -> Option<()> {
+        if !self.0.may_discover.load(Ordering::Relaxed) {
+            return None;
+        }
+        let request = Request::get("/raft/v1/status");
+        let response = self.send_to(server, &request, Some(PROBE_TIMEOUT)).await.ok()?;
+        let status: Value = serde_json::from_slice(&response.bytes().await.ok()?).ok()?;
+        let others: Vec<String> = status["members"]
+            .as_array()?
+            .iter()
+            .filter(|member| status.get("node_id").is_none_or(|own_id| member["id"] != *own_id))
+            .filter_map(|member| Some(format!("https://{}", member["api_address"].as_str()?)))
+            .collect();
+        self.learn_servers(&others);
+        Some(())
+    }
+
+    /// Records that a response was cut off, and returns the cause.
+    fn body_failed(&self, server: &str, error: &reqwest::Error) -> String {
+        self.server_failed(server);
+        format_error_chain(error)
     }
 
     async fn send_to(
@@ -304,7 +399,11 @@ impl Client {
         timeout: Option<Duration>,
     ) -> Result<reqwest::Response, Error> {
         let url = format!("{}{}", server.trim_end_matches('/'), request.path);
-        let mut builder = self.0.http.request(request.method.clone(), &url);
+        let http = self
+            .0
+            .pool
+            .get(&self.0.config, self.0.failover.choice().has_alternatives)?;
+        let mut builder = http.request(request.method.clone(), &url);
         builder = builder.header("Accept", request.accept.as_deref().unwrap_or("application/json"));
         if let Some(content_type) = &request.content_type {
             builder = builder.header("Content-Type", content_type);
@@ -346,11 +445,11 @@ impl Client {
     /// Returns [`Error::Transport`] if no server responds.
     pub async fn raw(&self, request: Request) -> Result<Response, Error> {
         let timeout = request.timeout.unwrap_or(self.0.config.timeout);
-        let response = self.send(&request, Some(timeout)).await?;
+        let (response, server) = self.send(&request, Some(timeout), None).await?;
         let (status, headers) = (response.status(), response.headers().clone());
         let body = response.bytes().await.map_err(|e| Error::Transport {
-            server: self.current_server(),
-            reason: format_error_chain(&e),
+            reason: self.body_failed(&server, &e),
+            server,
             unsent: false,
         })?;
         Ok(Response { status, headers, body })
@@ -378,18 +477,32 @@ impl Client {
         &self,
         request: Request,
     ) -> Result<impl Stream<Item = Result<Bytes, std::io::Error>> + Send + Unpin + use<>, Error> {
-        let timeout = request.timeout;
-        let response = self.send(&request, timeout).await?;
+        Ok(self.open_stream(request, None).await?.0)
+    }
+
+    /// Like [`Client::stream`], with a timeout for the response's head. Also returns the server that sends the stream.
+    pub(crate) async fn open_stream(
+        &self,
+        request: Request,
+        head_timeout: Option<Duration>,
+    ) -> Result<
+        (
+            impl Stream<Item = Result<Bytes, std::io::Error>> + Send + Unpin + use<>,
+            String,
+        ),
+        Error,
+    > {
+        let (response, server) = self.send(&request, request.timeout, head_timeout).await?;
         let status = response.status();
         if status.as_u16() >= 400 {
             let body = response.bytes().await.unwrap_or_default();
             return Err(error_from_response(status, &body));
         }
-        Ok(Box::pin(
-            response
-                .bytes_stream()
-                .map_err(|e| std::io::Error::other(format_error_chain(&e))),
-        ))
+        let (client, source) = (self.clone(), server.clone());
+        let body = response
+            .bytes_stream()
+            .map_err(move |e| std::io::Error::other(client.body_failed(&source, &e)));
+        Ok((Box::pin(body), server))
     }
 
     async fn request_json<T: DeserializeOwned>(&self, request: Request) -> Result<T, Error> {

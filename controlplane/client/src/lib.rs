@@ -1,16 +1,18 @@
 //! An HTTPS client for the Kubernetes API. Node agents and the CLI reach the masters only through this crate.
 //!
-//! The client knows several masters and fails over to the next when one is unreachable. It never retries a write whose
-//! outcome is unknown; the caller decides that.
+//! The client knows several masters and fails over to the next when one is unreachable or cannot serve current data. It
+//! never retries a write whose outcome is unknown; the caller decides that.
 //!
 //! Start with [`Client`], then [`Reflector`] (a local cache of a collection) and [`kubeconfig`].
 
 pub mod client;
 mod deprecated;
+mod failover;
 pub mod freshness;
 pub mod join;
 pub mod kubeconfig;
 pub mod observer;
+mod pool;
 pub mod reflector;
 pub mod rotation;
 pub mod route;

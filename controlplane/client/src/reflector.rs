@@ -15,8 +15,15 @@ use tokio::sync::watch as signal;
 use trierarch_api::Reason;
 
 use crate::client::{Client, Error, Request};
+use crate::failover::Choice;
 use crate::freshness::Tracked;
 use crate::watch::WatchEvent;
+
+/// A watch counts as working once it has sent an event, or has stayed open for this long. A server may accept a watch
+/// and then send an error as its first event.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(1);
+/// A server sends a bookmark every minute, so a watch that is silent for this long is started again.
+const SILENCE_MAX: Duration = Duration::from_secs(150);
 
 /// The objects of a collection by `(namespace, name)`.
 pub type Reflected<T> = BTreeMap<(String, String), Arc<T>>;
@@ -169,7 +176,7 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Reflector<T> {
     }
 }
 
-/// Lists and watches forever. After a failure, it backs off from 50 ms up to 2 s, with jitter.
+/// Lists and watches forever. After a failure, it backs off from 50 ms, with jitter.
 async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
     client: Client,
     path: String,
@@ -179,6 +186,8 @@ async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
     const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
     /// Jitter lengthens each pause by up to the same amount again.
     const MAX_BACKOFF: Duration = Duration::from_secs(1);
+    /// The limit while all masters refuse the request. Thousands of nodes would otherwise overload them.
+    const MAX_BACKOFF_WHILE_REFUSED: Duration = Duration::from_secs(4);
     /// A watch that lasts this long counts as healthy. The value is longer than a failed connection attempt takes.
     const HEALTHY_WATCH_DURATION: Duration = Duration::from_secs(10);
     let mut backoff = INITIAL_BACKOFF;
@@ -196,6 +205,14 @@ async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
             backoff = INITIAL_BACKOFF;
         }
         let has_failed = outcome.is_err();
+        let is_refused = outcome
+            .as_ref()
+            .is_err_and(|failure| failure.error.reason() == Some(Reason::ServiceUnavailable));
+        let backoff_max = if is_refused {
+            MAX_BACKOFF_WHILE_REFUSED
+        } else {
+            MAX_BACKOFF
+        };
         version = outcome.map_or_else(
             |WatchFailure {
                  error,
@@ -212,8 +229,14 @@ async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
         );
         if has_failed || is_watch {
             // All clients of a master fail at the same moment, and must not retry together.
-            tokio::time::sleep(backoff.mul_f64(rand::random_range(1.0..=2.0))).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
+            let pause = backoff.min(backoff_max).mul_f64(rand::random_range(1.0..=2.0));
+            // Another request, such as the renewal of a node's Lease, may be the first to find that the masters are back.
+            // The masters may also refuse only this collection, so that shortens the pause but does not remove it.
+            let masters_are_back = async {
+                tokio::join!(client.failover().outage_ended(), tokio::time::sleep(MAX_BACKOFF));
+            };
+            let _paused = tokio::time::timeout(pause, masters_are_back).await;
+            backoff = (backoff * 2).min(backoff_max);
         }
     }
 }
@@ -269,12 +292,29 @@ async fn watch<T: DeserializeOwned + Send + Sync>(
     let separator = if path.contains('?') { '&' } else { '?' };
     let target = format!("{path}{separator}resourceVersion={from_version}&allowWatchBookmarks=true");
     let mut version = from_version;
-    let mut events = match client.watch(&target).await {
-        Ok(events) => events,
+    let has_alternatives = client.failover().choice().has_alternatives;
+    let (events, server) = match client.open_watch(&target).await {
+        Ok(opened) => opened,
         Err(error) => return Err(watch_failure(error, version)),
     };
-    tracked.caught_up();
-    while let Some(event) = events.next().await {
+    let choice = Choice {
+        server,
+        has_alternatives,
+    };
+    let mut events = std::pin::pin!(events.take_until(client.failover().changed(&choice)));
+    let mut is_confirmed = false;
+    loop {
+        let timeout = if is_confirmed { SILENCE_MAX } else { CONFIRMATION_TIME };
+        let event = match tokio::time::timeout(timeout, events.next()).await {
+            Ok(Some(event)) => Some(event),
+            Err(_elapsed) if !is_confirmed => None,
+            Ok(None) | Err(_) => break,
+        };
+        if !is_confirmed && event.as_ref().is_none_or(Result::is_ok) {
+            is_confirmed = true;
+            tracked.caught_up();
+        }
+        let Some(event) = event else { continue };
         let event = match event {
             Ok(event) => event,
             Err(error) => return Err(watch_failure(error, version)),
@@ -310,6 +350,8 @@ fn watch_failure(error: Error, version: String) -> WatchFailure {
         Error::Api(api_error) if matches!(api_error.reason, Reason::Expired | Reason::Timeout | Reason::BadRequest) => {
             None
         }
+        // A resumed watch would fail at the same event again.
+        Error::Decode(_) => None,
         _ => Some(version),
     };
     WatchFailure {

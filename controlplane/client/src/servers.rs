@@ -19,6 +19,16 @@ impl Servers {
         &self.0[0]
     }
 
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Moves a server to the start of the list.
+    pub(crate) fn prefer(&mut self, server: &str) {
+        self.0.retain(|known| known != server);
+        self.0.push_front(server.to_owned());
+    }
+
     pub(crate) fn all(&self) -> Vec<String> {
         self.0.iter().cloned().collect()
     }

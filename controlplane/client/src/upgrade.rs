@@ -7,6 +7,7 @@ use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 use trierarch_api::ApiError;
 
 use crate::client::{Client, Error, format_error_chain};
+use crate::failover::{self, NoResponse};
 use crate::route::{Address, Stream};
 
 /// A WebSocket to a master.
@@ -22,25 +23,30 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Api`] if the server rejects the upgrade and [`Error::Transport`] if it does not respond.
     pub async fn websocket(&self, path: &str, protocols: &[&str]) -> Result<(Socket, String), Error> {
-        let mut last_error = None;
+        let (mut failures, mut refused, mut refusal) = (Vec::new(), Vec::new(), None);
         for server in self.servers() {
-            match self.websocket_at(&server, path, protocols).await {
-                Err(Error::Transport {
-                    server,
-                    reason,
-                    unsent: true,
-                }) => {
-                    self.server_failed(&server);
-                    last_error = Some(Error::Transport {
-                        server,
-                        reason,
-                        unsent: true,
-                    });
+            let outcome =
+                tokio::time::timeout(self.config().timeout, self.websocket_at(&server, path, protocols)).await;
+            match outcome.unwrap_or_else(|_elapsed| Err(timeout_error(&server))) {
+                Ok(opened) => {
+                    self.failover().served(&refused);
+                    return Ok(opened);
                 }
-                other => return other,
+                Err(Error::Api(error)) if error.retry_after_seconds.is_some() => {
+                    refused.push(server);
+                    refusal.get_or_insert(Error::Api(error));
+                }
+                Err(Error::Transport { server, reason, unsent }) => {
+                    self.server_failed(&server);
+                    failures.push(NoResponse { server, reason, unsent });
+                    if !unsent {
+                        return Err(failover::combine(failures));
+                    }
+                }
+                Err(error) => return Err(error),
             }
         }
-        Err(last_error.unwrap_or_else(|| Error::Config("no server address".to_owned())))
+        Err(refusal.unwrap_or_else(|| failover::combine(failures)))
     }
 
     async fn websocket_at(&self, server: &str, path: &str, protocols: &[&str]) -> Result<(Socket, String), Error> {
@@ -88,9 +94,11 @@ impl Client {
             }
             Err(SocketError::Http(response)) => {
                 let code = response.status().as_u16();
+                let is_refusal = failover::is_refusal(response.status(), response.headers());
                 let body = response.into_body().unwrap_or_default();
                 let status = serde_json::from_slice(&body).unwrap_or_default();
                 let mut error = ApiError::from_status(&status, code);
+                error.retry_after_seconds = is_refusal.then_some(1);
                 if error.message.is_empty() {
                     error.message = String::from_utf8_lossy(&body).trim().to_owned();
                 }
@@ -98,5 +106,13 @@ impl Client {
             }
             Err(error) => Err(transport_error(false, error.to_string())),
         }
+    }
+}
+
+fn timeout_error(server: &str) -> Error {
+    Error::Transport {
+        server: server.to_owned(),
+        reason: "timed out waiting for the upgrade".to_owned(),
+        unsent: false,
     }
 }

@@ -1,5 +1,7 @@
 //! Watch requests, which stream the events of a collection as one JSON object per line.
 
+use std::time::Duration;
+
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt, stream};
 use serde::Deserialize;
@@ -7,6 +9,9 @@ use serde_json::Value;
 use trierarch_api::ApiError;
 
 use crate::client::{Client, Error, Request};
+
+/// A server may take several seconds to start a watch at a revision that it has not applied yet.
+const HEAD_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
 /// A watch event (`Spec:` Kubernetes API concepts, "Efficient detection of changes").
 #[derive(Clone, Debug)]
@@ -65,19 +70,34 @@ impl Client {
         &self,
         path: &str,
     ) -> Result<impl Stream<Item = Result<WatchEvent, Error>> + Send + Unpin + use<>, Error> {
+        Ok(self.open_watch(path).await?.0)
+    }
+
+    /// Like [`Client::watch`], but also returns the server that sends the events.
+    pub(crate) async fn open_watch(
+        &self,
+        path: &str,
+    ) -> Result<
+        (
+            impl Stream<Item = Result<WatchEvent, Error>> + Send + Unpin + use<>,
+            String,
+        ),
+        Error,
+    > {
         let separator = if path.contains('?') { '&' } else { '?' };
-        let body = self
-            .stream(Request::get(format!("{path}{separator}watch=true")))
-            .await?;
-        let server = self.current_server();
-        Ok(Box::pin(lines(body).map(move |line| match line {
+        let request = Request::get(format!("{path}{separator}watch=true"));
+        let head_timeout = self.config().timeout.max(HEAD_TIMEOUT_MIN);
+        let (body, server) = self.open_stream(request, Some(head_timeout)).await?;
+        let source = server.clone();
+        let events = lines(body).map(move |line| match line {
             Ok(line) => parse(&line),
             Err(error) => Err(Error::Transport {
-                server: server.clone(),
+                server: source.clone(),
                 reason: error.to_string(),
                 unsent: false,
             }),
-        })))
+        });
+        Ok((Box::pin(events), server))
     }
 }
 

@@ -7,7 +7,7 @@ use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
-use trierarch_api::{Reason, departure, failover, ping, scale_to_zero};
+use trierarch_api::{departure, failover, ping, scale_to_zero};
 use trierarch_client::{Client, Error};
 
 use crate::clock;
@@ -162,13 +162,11 @@ impl Lease {
                 .store(failed && failed_before, std::sync::atomic::Ordering::Relaxed);
             match renewed {
                 Ok(lease) => cached_lease = Some(lease),
-                Err(error) => {
-                    tracing::warn!(node = self.name, %error, "Could not renew the node's lease");
-                    // This master responds, but may be partitioned from the others.
-                    if error.reason() == Some(Reason::ServiceUnavailable) {
-                        self.client.next_server();
-                    }
-                }
+                Err(error) => tracing::warn!(
+                    node = self.name,
+                    %error,
+                    "Could not renew the node's lease; pods keep running, and the agent keeps trying all masters"
+                ),
             }
         }
     }
