@@ -1,5 +1,6 @@
 //! Maintains the endpoints of the `kubernetes` Service, which list exactly the reachable masters.
 
+use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use futures::{Stream, StreamExt as _};
 use serde_json::{Value, json};
 use trierarch_api::{ApiError, GroupResource, ObjectKey, Reason};
 use trierarch_controllers::Cluster;
-use trierarch_raft::{MemberRole, Store};
+use trierarch_raft::{Member, MemberRole, Store};
 
 pub use crate::deprecated::endpoints::*;
 
@@ -76,19 +77,21 @@ pub async fn maintain(cluster: Arc<dyn Cluster>, store: Store) {
 /// Like [`maintain`], but driven by a caller that already wakes up every second.
 pub(crate) async fn maintain_on_ticks(ticks: impl Stream<Item = ()>, cluster: Arc<dyn Cluster>, store: Store) {
     let (mut ticks, mut written) = (std::pin::pin!(ticks.skip(INITIAL_CHECKS_SKIPPED)), None);
+    let mut silent = BTreeSet::new();
     while ticks.next().await.is_some() {
         let responsive = store.responsive_voters();
         let current_state = Some((responsive.clone(), store.view().revision()));
         if written == current_state {
             continue;
         }
-        let voters = store
+        let (live, silent_now): (Vec<Member>, Vec<Member>) = store
             .status()
             .members
             .into_iter()
-            .filter(|member| member.role == MemberRole::Voter);
-        let live_addresses: Vec<SocketAddr> = voters
-            .filter(|member| responsive.contains(&member.id))
+            .filter(|member| member.role == MemberRole::Voter)
+            .partition(|member| responsive.contains(&member.id));
+        let live_addresses: Vec<SocketAddr> = live
+            .iter()
             .filter_map(|member| member.api_address.parse().ok())
             .collect();
         if live_addresses.is_empty() {
@@ -96,6 +99,17 @@ pub(crate) async fn maintain_on_ticks(ticks: impl Stream<Item = ()>, cluster: Ar
             continue;
         }
         written = current_state;
+        for member in silent_now.iter().filter(|member| !silent.contains(&member.id)) {
+            tracing::warn!(
+                member = member.id,
+                address = member.peer_address,
+                "A master has stopped responding to the leader: check its process, its disk and the network to it"
+            );
+        }
+        for member in live.iter().filter(|member| silent.contains(&member.id)) {
+            tracing::info!(member = member.id, "A master responds to the leader again");
+        }
+        silent = silent_now.iter().map(|member| member.id).collect();
         for (resource, wanted) in [
             (SLICES, slice(&live_addresses)),
             (ENDPOINTS, endpoints(&live_addresses)),

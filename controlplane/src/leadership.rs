@@ -102,8 +102,13 @@ pub(crate) async fn follow_with(
 ) {
     let mut leadership = parts.store.leadership();
     let mut running: Option<Running> = None;
+    let mut staleness = parts.server.staleness();
     loop {
-        let current = *leadership.borrow_and_update();
+        let mut current = *leadership.borrow_and_update();
+        // A leader that is cut off keeps its role until it hears of its successor, but none of its writes can succeed.
+        if staleness.borrow_and_update().is_some() && parts.store.status().no_quorum.is_some() {
+            current.established = false;
+        }
         let term = running.as_ref().map(|parts| parts.term);
         if term.is_some()
             && !still_leads_in_term(current, term)
@@ -135,6 +140,7 @@ pub(crate) async fn follow_with(
             changed = leadership.changed() => if changed.is_err() {
                 break;
             },
+            Ok(()) = staleness.changed() => {}
             Some(Ok(())) = OptionFuture::from(bundles.as_mut().map(watch::Receiver::changed)) => {
                 OptionFuture::from(running.take().map(Running::stop)).await;
             }

@@ -408,7 +408,7 @@ async fn serve_with(
         }
         // The supervisor restarts the master from its on-disk state.
         reason = store.stopped() => Some(reason),
-        () = Box::pin(floating.run()) => None,
+        () = Box::pin(floating.run(server.api().staleness())) => None,
     };
     tracing::info!("Shutting down");
     renewal.abort();

@@ -29,6 +29,7 @@ use crate::pipeline::quota_queues::QuotaQueues;
 use crate::server::connection::table::{Connections, Limits};
 use crate::server::connection::unread::ResponseTracker;
 use crate::settings::Settings;
+use crate::staleness::Staleness;
 use crate::storage::definitions;
 pub use crate::storage::view::{StoreSnapshot, expired, object_of, store_error, too_large_resource_version};
 use crate::webhook::pool::Pool;
@@ -60,6 +61,7 @@ pub struct ApiServer {
     pub(crate) paged_views: PagedViews,
     pub(crate) watch_throttle: Mutex<WatchThrottle>,
     pub(crate) webhooks: Pool,
+    pub(crate) staleness: Staleness,
     pub(crate) stopping: CancellationToken,
 }
 
@@ -83,6 +85,7 @@ impl ApiServer {
     /// # Errors
     /// Returns [`SetupError`] if the keys or certificates are invalid.
     pub fn new(settings: Settings, store: Store, registry: Arc<Registry>) -> Result<Arc<Self>, SetupError> {
+        let stopping = CancellationToken::new();
         Ok(Arc::new(Self {
             tokens: TokenKeys::new(&settings.service_account)?,
             client_cas: Authorities::new(&settings.client_ca, &settings.front_proxy_ca)?,
@@ -104,7 +107,8 @@ impl ApiServer {
             watch_throttle: Mutex::new(WatchThrottle::new(clock::monotonic())),
             webhooks: Pool::default(),
             bare: std::sync::OnceLock::new(),
-            stopping: CancellationToken::new(),
+            staleness: Staleness::new(&stopping),
+            stopping,
             store,
             registry,
             settings,
@@ -171,6 +175,9 @@ impl ApiServer {
     /// # Errors
     /// Returns 503 if the store is unavailable, or 504 on a timeout.
     pub async fn fresh_snapshot(&self, deadline: Deadline) -> Result<StoreSnapshot, ApiError> {
+        if self.staleness.is_stale() {
+            return Ok(self.snapshot_of(Box::pin(self.view_if_recovered()).await?));
+        }
         let view = self
             .store
             .linearizable_view(deadline.left())

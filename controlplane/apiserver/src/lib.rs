@@ -35,6 +35,7 @@ pub mod pipeline;
 pub mod proxy;
 pub mod server;
 mod settings;
+mod staleness;
 pub mod storage;
 mod webhook;
 

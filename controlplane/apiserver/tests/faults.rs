@@ -1,4 +1,4 @@
-//! A failing request does not affect other requests on its thread or connection.
+//! A failing request does not affect other requests on its thread or connection, and a stale master lets its clients go.
 
 mod support;
 
@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use support::Standalone;
 use support::client::{Client, Who};
 use trierarch_apiserver::config::Extra;
+use trierarch_raft::experiment::{Fault, FaultKind};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -123,5 +124,56 @@ async fn small_requests_do_not_wait_for_large_ones() {
         }
     }
     assert!(small > 2, "the single worker thread served only {small} small requests");
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_stale_master_ends_its_watches_but_a_short_outage_does_not() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Standalone::start(dir.path(), 0).await;
+    let (api, client) = (server.handle.api(), Client::of(&server));
+    let pause = |duration| api.store().begin_fault(Fault::new(FaultKind::Pause, duration), "test");
+    let get = async |path: &str| {
+        client
+            .send(Who::Admin, "GET", path, &[], Bytes::new())
+            .await
+            .expect("a response")
+    };
+    let connection = client.connect(Who::Admin, "h2").await.expect("a connection");
+    let (mut sender, connection) =
+        hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(connection))
+            .await
+            .expect("HTTP/2");
+    let connection = tokio::spawn(connection);
+    let watch_path = format!("{MAPS}?watch=1&resourceVersion=0");
+    let watch = sender.send_request(request("GET", &watch_path, &Value::Null));
+    let mut watch = watch.await.expect("a response");
+
+    pause(Duration::from_millis(2500)).await.expect("paused");
+    let created = sender.send_request(request("POST", MAPS, &json!({"metadata": {"name": "after"}})));
+    assert_eq!(created.await.expect("a response").status(), 201);
+    watch.frame().await.expect("an event").expect("readable");
+
+    pause(Duration::from_secs(120)).await.expect("paused");
+    let end = tokio::time::timeout(TIMEOUT, watch.frame()).await.expect("in time");
+    assert!(end.is_none_or(|frame| frame.is_ok_and(|frame| frame.data_ref().is_some_and(Bytes::is_empty))));
+    drop(watch);
+    for path in [MAPS, "/readyz"] {
+        assert_eq!(get(path).await.status(), 503, "{path}");
+    }
+    let old_state = get(&format!("{MAPS}?resourceVersion=0")).await.status();
+    assert_eq!(old_state, 200, "a diagnosis needs the last known state");
+    let refused = sender.send_request(request("GET", &watch_path, &Value::Null));
+    let (refused, _) = refused.await.expect("a response").into_parts();
+    assert_eq!(refused.status, 503);
+    assert!(refused.headers.contains_key("retry-after"));
+    // A client behind a load balancer reaches another master only with a new connection.
+    drop(tokio::time::timeout(TIMEOUT, connection).await.expect("closed"));
+
+    api.store().end_faults("test");
+    assert_eq!(get(&watch_path).await.status(), 200);
+    let mut staleness = api.staleness();
+    let recovered = tokio::time::timeout(TIMEOUT, staleness.wait_for(Option::is_none)).await;
+    assert!(recovered.is_ok_and(|state| state.is_ok()));
     server.stop().await;
 }

@@ -12,6 +12,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use bytes::Bytes;
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, sockopt};
+use tokio::sync::watch;
 use trierarch_network::floating::{Candidate, Config, Floating};
 use trierarch_raft::{Committed, Guard, Store, View};
 
@@ -82,7 +83,7 @@ impl ApiAddress {
 
     /// Stores this master's option and follows the cluster's setting, until the future is dropped. It also announces
     /// the master, because the setting changes the names in its certificate.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run(&self, staleness: watch::Receiver<Option<String>>) {
         let store_option = async {
             while self.option.is_some()
                 && let Err(error) = self.store_option().await
@@ -93,7 +94,7 @@ impl ApiAddress {
         };
         let follow = async {
             loop {
-                if let Err(error) = self.serve_until_changed().await {
+                if let Err(error) = self.serve_until_changed(&staleness).await {
                     tracing::warn!(%error, "Could not apply the API's floating address, retrying");
                     self.floating.set(BTreeMap::new());
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -112,7 +113,7 @@ impl ApiAddress {
         let _expires_anyway = tokio::task::spawn_blocking(move || floating.withdraw()).await;
     }
 
-    async fn serve_until_changed(&self) -> anyhow::Result<()> {
+    async fn serve_until_changed(&self, staleness: &watch::Receiver<Option<String>>) -> anyhow::Result<()> {
         let (address, revision) = {
             let view = self.store.view();
             (self.adopt(&view)?, view.revision())
@@ -120,7 +121,7 @@ impl ApiAddress {
         let serve = async {
             tokio::join!(
                 crate::masters::announce(self.store.clone(), self.pki.names()),
-                self.compete(address)
+                self.compete(address, staleness)
             );
             std::future::pending().await
         };
@@ -154,7 +155,7 @@ impl ApiAddress {
         Ok(record.address)
     }
 
-    async fn compete(&self, address: Option<SocketAddrV4>) {
+    async fn compete(&self, address: Option<SocketAddrV4>, staleness: &watch::Receiver<Option<String>>) {
         let Some(address) = address.filter(|address| self.listens_on(*address)) else {
             if let Some(address) = address {
                 tracing::warn!(%address, "This master does not listen on the API's floating address: restart it");
@@ -163,7 +164,7 @@ impl ApiAddress {
         };
         let (mut health, mut last) = (Health::default(), None);
         loop {
-            let is_ready = self.store.ready(CHECK_INTERVAL).await.is_ok();
+            let is_ready = self.store.ready(CHECK_INTERVAL).await.is_ok() && staleness.borrow().is_none();
             let status = self.store.status();
             let is_member = status.members.iter().any(|member| member.id == status.node_id);
             let candidate = Candidate {

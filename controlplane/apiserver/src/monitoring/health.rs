@@ -35,7 +35,10 @@ fn own_name(name: &str) -> &str {
 
 async fn check(server: &ApiServer, name: &str) -> Result<(), String> {
     match name {
-        "store" => server.store.ready(TIMEOUT).await.map_err(|error| error.to_string()),
+        "store" => match server.staleness.reason() {
+            Some(reason) => Err(format!("this master cannot serve current data: {reason}")),
+            None => server.store.ready(TIMEOUT).await.map_err(|error| error.to_string()),
+        },
         "shutdown" if server.stopping.is_cancelled() => Err("the server is shutting down".to_owned()),
         _ => Ok(()),
     }

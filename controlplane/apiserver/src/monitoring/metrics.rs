@@ -228,6 +228,12 @@ impl Metrics {
         self.certificate_expiry.collect(&mut scrape);
         self.outages.collect(server, &mut scrape);
         super::store_metrics::collect(&server.store, &mut scrape);
+        scrape
+            .gauge(
+                "trierarch_master_stale",
+                "Whether this master cannot serve current data.",
+            )
+            .set(server.staleness.is_stale());
         trierarch_metrics::process::collect(&mut scrape, crate::discovery::GIT_VERSION);
         let sources: Vec<_> = self.sources.lock().iter().filter_map(Weak::upgrade).collect();
         for source in sources {

@@ -120,6 +120,7 @@ pub fn serve_existing(
         })?;
     }
     tokio::spawn(connection::run_housekeeping(Arc::clone(&api)));
+    tokio::spawn(crate::staleness::monitor(Arc::clone(&api)));
     tokio::spawn(crate::limits::fairness::follow_store(Arc::clone(&api)));
     if let Some(external) = &api.settings.external {
         tokio::spawn(Arc::clone(external).run(api.stopping.clone()));

@@ -16,6 +16,7 @@ use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
 use rand::RngExt as _;
 use serde_json::{Value, json};
+use tokio_util::sync::CancellationToken;
 use trierarch_api::{ApiError, Kind, Object, ObjectKey, Path, Problems, Reason, Snapshot as _, Uid, protobuf};
 use trierarch_raft::{Event, EventKind, Record, WatchError, Watcher};
 
@@ -154,7 +155,14 @@ pub(crate) async fn start_redacted(
         (Some(name), _, false) => ObjectKey::new(kind.storage(), "", name).to_bytes(),
         _ => ObjectKey::prefix(&kind.storage(), namespace),
     };
+    // The token is taken before the check, so that it is cancelled if the master becomes stale right after the check.
+    let connection = authorized.call.connection.as_ref().map_or(0, |slot| slot.number);
+    let end = authorized.server.staleness.end_of_watch(connection);
+    if authorized.server.staleness.is_stale() {
+        authorized.server.view_if_recovered().await?;
+    }
     let mut watch = Watch {
+        end,
         server: Arc::clone(authorized.server),
         kind: Arc::clone(kind),
         selection,
@@ -213,6 +221,8 @@ fn check_initial(initial: Option<bool>, version_match: &str) -> Result<(), ApiEr
 }
 
 struct Watch {
+    /// Cancelled when the server stops or becomes stale.
+    end: CancellationToken,
     server: Arc<ApiServer>,
     kind: Arc<Kind>,
     selection: Selection,
@@ -453,7 +463,7 @@ impl Watch {
             if let Some(chunk) = self.queue.pop_front() {
                 return Some(chunk);
             }
-            if self.ended || self.server.stopping.is_cancelled() {
+            if self.ended || self.end.is_cancelled() {
                 return None;
             }
             if let Some(initial) = self.initial.take() {
@@ -486,7 +496,7 @@ impl Watch {
             if let Some(until) = self.paused_until.take() {
                 tokio::time::sleep_until(until.into()).await;
             }
-            let stopping = self.server.stopping.clone();
+            let end = self.end.clone();
             let watcher = self.watcher.as_mut()?;
             let wait = if self.bookmarks {
                 self.deadline.left().min(self.next_bookmark.left())
@@ -507,7 +517,7 @@ impl Watch {
                     Err(error) => self.fail(&watch_error(&error)),
                 },
                 () = tokio::time::sleep(wait) => self.tick(),
-                () = stopping.cancelled() => self.ended = true,
+                () = end.cancelled() => self.ended = true,
             }
         }
     }

@@ -84,6 +84,8 @@ const PING_INTERVAL: Duration = Duration::from_secs(60);
 const PING_TIMEOUT: Duration = Duration::from_secs(600);
 /// How long requests may continue on a connection whose certificate is not trusted.
 const UNTRUSTED_GRACE: Duration = Duration::from_secs(5);
+/// A stale master asks a client to reconnect only after this time, in case the client can reach no other master.
+const RECONNECT_INTERVAL_MIN: Duration = Duration::from_secs(5);
 
 tokio::task_local! {
     /// Cancels the HTTP/2 stream that the current task serves.
@@ -219,6 +221,7 @@ async fn handshake_and_serve(
     let connection = Rc::new(Connection {
         worker,
         draining,
+        opened_at: clock::monotonic(),
         slot: connection_slot,
         peer: Arc::new(peer),
         certificate,
@@ -279,6 +282,7 @@ struct Connection {
     worker: Rc<Worker>,
     /// Starts a graceful shutdown of the connection.
     draining: CancellationToken,
+    opened_at: std::time::Instant,
     slot: Arc<ConnectionSlot>,
     peer: Arc<Peer>,
     /// The certificate that authenticated `peer`, if it must be checked again for each request.
@@ -371,6 +375,14 @@ impl Connection {
         }
     }
 
+    /// Returns whether the client must open a new connection to get to another master. That is so behind a load balancer
+    /// or the Service `kubernetes`. Nodes choose their master themselves.
+    fn should_reconnect(&self) -> bool {
+        self.worker.api.staleness.is_stale()
+            && self.opened_at.elapsed() >= RECONNECT_INTERVAL_MIN
+            && self.peer.user.as_ref().is_none_or(|user| user.node_name().is_none())
+    }
+
     async fn handle_request(self: Rc<Self>, mut request: Request<Incoming>) -> Response<Outgoing> {
         // HTTP/2 can cancel a single stream. HTTP/1 must close the whole connection.
         let end = STREAM_CANCEL
@@ -417,6 +429,9 @@ impl Connection {
         sink.memory = classified.as_mut().and_then(|classified| classified.memory.take());
         discard(body);
         let ApiResponse { code, headers, body } = api_response;
+        if code == 503 && is_resource && self.should_reconnect() {
+            self.draining.cancel();
+        }
         let body = match (body, on_upgrade) {
             (call::Body::Switched(goes_on), Some(switch)) => {
                 self.upgraded.replace(Some(Box::pin(async move {

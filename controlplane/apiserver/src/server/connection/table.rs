@@ -203,7 +203,8 @@ impl Connections {
 /// A connection's entry in [`Connections`]. Dropping the slot removes the entry.
 pub(crate) struct ConnectionSlot {
     connections: Arc<Connections>,
-    number: u64,
+    /// The connections are numbered in the order in which they were accepted.
+    pub(crate) number: u64,
     /// Closes the connection when cancelled.
     pub(crate) close: CancellationToken,
     authenticated: AtomicBool,
