@@ -190,6 +190,7 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
                 config.client.clone(),
                 context.slices.clone(),
                 config.data_dir.join("pki"),
+                config.node_name.clone(),
             )),
         ];
         Ok((start_kubelet(context, pods), tasks))
