@@ -2,6 +2,8 @@
 //! The components of a local cluster write to files that are rotated before they fill the disk; the previous file is
 //! kept as `NAME.log.1`.
 
+mod repeats;
+
 use std::fs::File;
 use std::io::{self, Write};
 use std::os::unix::fs::MetadataExt as _;
@@ -23,12 +25,16 @@ const BYTES_MAX: u64 = 10 << 20;
 /// Initialises logging with the filter in `TRIERARCH_LOG`, or with `default` if that is unset or invalid.
 pub fn start(default: &str) {
     let env_filter = EnvFilter::try_from_env("TRIERARCH_LOG").ok();
-    let noise_filter = StartupNoiseFilter {
-        show_noise: env_filter.is_some(),
+    // A user who sets the filter gets every line.
+    let is_verbatim = env_filter.is_some();
+    let noise_filter = RaftNoiseFilter {
+        show_noise: is_verbatim,
     };
+    let format = tracing_subscriber::fmt::format().with_ansi(false);
     let log = tracing_subscriber::fmt()
         .with_env_filter(env_filter.unwrap_or_else(|| EnvFilter::new(default)))
-        .with_ansi(false);
+        .with_ansi(false)
+        .event_format(repeats::Summarised::new(format, !is_verbatim));
     match std::env::var_os(FILE_VARIABLE).map(PathBuf::from) {
         Some(path) => log
             .with_writer(move || RotatingWriter { path: path.clone() })
@@ -39,25 +45,39 @@ pub fn start(default: &str) {
     }
 }
 
-/// Hides openraft warnings and errors that are normal while a healthy group starts. They are matched by message text,
-/// because real faults use the same targets.
-struct StartupNoiseFilter {
+/// Parts of openraft's messages that are normal in a healthy group, or that repeat what a master reports in its own
+/// words.
+const RAFT_NOISE: &[&str] = &[
+    // A message was in flight during an election.
+    "A message will be ignored because",
+    // Two masters join at once. The caller gets the error and retries.
+    "the first step error",
+    // A peer is unreachable or refuses the connection.
+    "while requesting ",
+    "ReplicationCore recv RPCError",
+    "error replication to target",
+    " replication to target=",
+    "failed to send a heartbeat",
+    "backoff exhausted",
+    // Raft has stopped.
+    "failed to send RaftMsg to RaftCore",
+    "stream_append: RaftCore stopped",
+];
+
+/// Hides [`RAFT_NOISE`]. It is matched by text, because other faults use the same targets.
+struct RaftNoiseFilter {
     show_noise: bool,
 }
 
-impl<S: Subscriber> Layer<S> for StartupNoiseFilter {
+impl<S: Subscriber> Layer<S> for RaftNoiseFilter {
     fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
-        let noise_prefix = match event.metadata().target() {
-            _ if self.show_noise => return true,
-            // a message that was in flight during an election
-            "openraft::core::raft_core" => "A message will be ignored because",
-            // two masters are joining at once; the caller gets the error and retries
-            "openraft::raft::api::management" => "the first step error",
-            _ => return true,
-        };
+        if self.show_noise || !event.metadata().target().starts_with("openraft") {
+            return true;
+        }
         let mut is_noise = false;
         event.record(&mut |_: &Field, text: &dyn std::fmt::Debug| {
-            is_noise |= format!("{text:?}").starts_with(noise_prefix)
+            let text = format!("{text:?}");
+            is_noise |= RAFT_NOISE.iter().any(|noise| text.contains(noise));
         });
         !is_noise
     }
@@ -109,17 +129,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn startup_noise_is_shown_only_with_an_explicit_filter() {
+    fn raft_noise_is_shown_only_with_an_explicit_filter() {
         for (is_shown, expected) in [(false, 2), (true, 4)] {
             let file = tempfile::NamedTempFile::new().expect("a temporary file");
             let log = tracing_subscriber::fmt()
                 .with_writer(file.reopen().expect("opened"))
                 .finish()
-                .with(StartupNoiseFilter { show_noise: is_shown });
+                .with(RaftNoiseFilter { show_noise: is_shown });
             tracing::subscriber::with_default(log, || {
                 tracing::warn!(target: "openraft::core::raft_core", "A message will be ignored because {} vote changed", "Leader");
                 tracing::error!(target: "openraft::raft::api::management", "the first step error: under way");
-                tracing::warn!(target: "openraft::core::raft_core", "real: while requesting vote, error");
+                tracing::warn!(target: "openraft::core::raft_core", "real: the log cannot be written");
                 tracing::error!(target: "openraft::raft::api::management", "real: the second step error");
             });
             let text = std::fs::read_to_string(file.path()).expect("there");
@@ -129,6 +149,27 @@ mod tests {
                 "{text}"
             );
         }
+    }
+
+    #[test]
+    fn a_repeated_warning_is_written_once() {
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        let log = tracing_subscriber::fmt()
+            .with_writer(file.reopen().expect("opened"))
+            .event_format(repeats::Summarised::new(tracing_subscriber::fmt::format(), true))
+            .finish();
+        tracing::subscriber::with_default(log, || {
+            for attempt in 0..10 {
+                tracing::warn!(pod = attempt % 2, "Ours");
+                tracing::error!(target: "openraft", attempt, "Theirs");
+                tracing::info!("Progress");
+            }
+        });
+        let text = std::fs::read_to_string(file.path()).expect("there");
+        assert_eq!(
+            ["Ours", "Theirs", "Progress"].map(|line| text.matches(line).count()),
+            [2, 1, 10]
+        );
     }
 
     #[test]
