@@ -174,26 +174,16 @@ impl ImageManager {
             format!("Pulling image {name:?}"),
         );
         let started = clock::instant_now();
-        let mut options = self.token.authenticated(&self.registries).await;
-        if let Some(sources) = self.sources.clone() {
-            match task::spawn_blocking(move || sources.registries()).await {
-                Ok(registries) => options.keychain.use_registries(registries.unwrap_or_default()),
-                Err(_panic) => options.mirrors_only = true,
+        let (pulled, options) = loop {
+            let options = self.pull_options(secrets).await;
+            let master = self.token.client().current_server();
+            let pull = trierarch_images::pull(&self.store, &reference, &options, pull_lock.track_progress());
+            tokio::select! {
+                pulled = pull => break (pulled, options.clone()),
+                // The pull may be waiting for a master that has failed. It resumes with the layers that it has.
+                () = self.token.client().left_server(&master) => {}
             }
-        }
-        for secret in secrets {
-            let data = secret
-                .data
-                .iter()
-                .flatten()
-                .find(|(key, _)| key.as_str() == ".dockerconfigjson" || key.as_str() == ".dockercfg");
-            if let Some((_, json)) = data
-                && let Err(error) = options.keychain.add_docker_config(&json.0)
-            {
-                tracing::warn!(name = secret.metadata.name, %error, "Ignored an unreadable pull secret");
-            }
-        }
-        let pulled = trierarch_images::pull(&self.store, &reference, &options, pull_lock.track_progress()).await;
+        };
         crate::metrics::runtime::finished("pull_image", pulled.is_ok(), started.elapsed());
         drop(guard);
         drop(pull_lock);
@@ -230,6 +220,30 @@ impl ImageManager {
                 })
             }
         }
+    }
+
+    /// Returns the registries to pull from, with the credentials of the node and of the pod's pull secrets.
+    async fn pull_options(&self, secrets: &[Secret]) -> RegistryOptions {
+        let mut options = self.token.authenticated(&self.registries).await;
+        if let Some(sources) = self.sources.clone() {
+            match task::spawn_blocking(move || sources.registries()).await {
+                Ok(registries) => options.keychain.use_registries(registries.unwrap_or_default()),
+                Err(_panic) => options.mirrors_only = true,
+            }
+        }
+        for secret in secrets {
+            let data = secret
+                .data
+                .iter()
+                .flatten()
+                .find(|(key, _)| key.as_str() == ".dockerconfigjson" || key.as_str() == ".dockercfg");
+            if let Some((_, json)) = data
+                && let Err(error) = options.keychain.add_docker_config(&json.0)
+            {
+                tracing::warn!(name = secret.metadata.name, %error, "Ignored an unreadable pull secret");
+            }
+        }
+        options
     }
 
     fn warn_of_missing_secrets(&self, pod: &Pod, found: &[Secret]) {

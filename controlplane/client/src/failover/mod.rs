@@ -120,14 +120,14 @@ impl Failover {
         self.outage_ended.notified().await;
     }
 
-    /// Completes once the choice has differed from `from` for a short time.
+    /// Completes once the choice has differed from `from` for a short time, and not only because all servers fail in turn.
     pub(crate) async fn changed(&self, from: &Choice) {
         let mut choice = self.choice.subscribe();
         loop {
             // The sender lives as long as `self`.
             drop(choice.wait_for(|now| now != from).await);
             tokio::time::sleep(FOLLOW_DELAY.mul_f64(rand::random_range(1.0..3.0))).await;
-            if *choice.borrow() != *from {
+            if *choice.borrow() != *from && !self.is_outage.load(Ordering::Relaxed) {
                 return;
             }
         }
