@@ -189,6 +189,7 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
             Task::spawn(masters::watch_masters(
                 config.client.clone(),
                 context.slices.clone(),
+                context.nodes.clone(),
                 config.data_dir.join("pki"),
                 config.node_name.clone(),
             )),

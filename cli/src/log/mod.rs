@@ -59,6 +59,7 @@ const RAFT_NOISE: &[&str] = &[
     " replication to target=",
     "failed to send a heartbeat",
     "backoff exhausted",
+    "update progress error",
     // Raft has stopped.
     "failed to send RaftMsg to RaftCore",
     "stream_append: RaftCore stopped",

@@ -1,18 +1,20 @@
 //! Discovers all masters from the endpoints of the Service `kubernetes`. The list is also saved to disk, because the
 //! master through which the agent joined may be gone at the agent's next start.
 //!
-//! Each node ranks the masters in its own order, and uses the first one that works. The nodes therefore spread evenly,
-//! and a master that returns gets its share back.
+//! The nodes are dealt out over the masters in the order of their pod ranges. The nodes of a failed master go to the
+//! others, and come back when it does.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use futures::future::OptionFuture;
+use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use trierarch_client::{Client, Reflector};
+use trierarch_network::Cidr;
 
 use crate::node::bootstrap;
 use crate::task;
@@ -35,11 +37,18 @@ pub(crate) fn load_saved(pki_dir: &Path) -> Vec<String> {
 
 /// Updates the client's server list whenever the masters change, saves new addresses, and moves the client to the node's
 /// preferred master.
-pub(crate) async fn watch_masters(client: Client, slices: Reflector<EndpointSlice>, pki_dir: PathBuf, node: String) {
-    let (preferred, mut changes) = watch::channel(None::<String>);
+pub(crate) async fn watch_masters(
+    client: Client,
+    slices: Reflector<EndpointSlice>,
+    nodes: Reflector<Node>,
+    pki_dir: PathBuf,
+    node: String,
+) {
+    let (live, mut changes) = watch::channel(Vec::new());
     let follow_preference = async {
+        let mut preference = Preference::new(ordinal(&nodes, &node).await);
         loop {
-            let master = changes.borrow_and_update().clone();
+            let master = preference.update(&changes.borrow_and_update());
             tokio::select! {
                 Some(()) = OptionFuture::from(master.map(|master| return_to(&client, master))) => {}
                 _ = changes.changed() => {}
@@ -47,8 +56,51 @@ pub(crate) async fn watch_masters(client: Client, slices: Reflector<EndpointSlic
         }
     };
     tokio::select! {
-        () = learn_masters(&client, &slices, &pki_dir, &node, &preferred) => {}
+        () = learn_masters(&client, &slices, &pki_dir, &node, &live) => {}
         () = follow_preference => {}
+    }
+}
+
+/// Waits for the node's pod range, and returns its number. The ranges are allocated consecutively.
+async fn ordinal(nodes: &Reflector<Node>, name: &str) -> usize {
+    let mut changes = nodes.changes();
+    loop {
+        let node = nodes.get("", name);
+        let range = node.and_then(|node| node.spec.as_ref()?.pod_cidr.as_ref()?.parse::<Cidr>().ok());
+        if let Some(range) = range {
+            let number = u64::from(range.address().to_bits()) >> (32 - range.prefix());
+            return usize::try_from(number).unwrap_or_default();
+        }
+        // The sender lives as long as `nodes`.
+        drop(changes.changed().await);
+    }
+}
+
+/// The master that a node should use.
+struct Preference {
+    ordinal: usize,
+    live: Vec<String>,
+    master: Option<String>,
+}
+
+impl Preference {
+    fn new(ordinal: usize) -> Self {
+        Self {
+            ordinal,
+            live: Vec::new(),
+            master: None,
+        }
+    }
+
+    /// Returns the preferred master among `live`, which has the same order on all nodes. The nodes are dealt out again
+    /// only when a master arrives, so that a failure moves no nodes of the other masters.
+    fn update(&mut self, live: &[String]) -> Option<String> {
+        // With a single master there is nothing to spread, and the configured address may be the only reachable one.
+        if live.len() > 1 && live.iter().any(|master| !self.live.contains(master)) {
+            self.master = Some(live[self.ordinal % live.len()].clone());
+        }
+        self.live = live.to_vec();
+        self.master.clone().filter(|master| live.contains(master))
     }
 }
 
@@ -73,7 +125,7 @@ async fn return_to(client: &Client, master: String) {
     }
 }
 
-/// Sorts the masters by a hash of the pair of names (rendezvous hashing). When a master leaves, only its own nodes move.
+/// Sorts the masters in an order that differs from node to node, so that the nodes of a failed master spread too.
 fn rank(mut masters: Vec<String>, node: &str) -> Vec<String> {
     masters.sort_by_cached_key(|master| Sha256::digest(format!("{node} {master}")));
     masters
@@ -84,7 +136,7 @@ async fn learn_masters(
     slices: &Reflector<EndpointSlice>,
     pki_dir: &Path,
     node: &str,
-    preferred: &watch::Sender<Option<String>>,
+    live: &watch::Sender<Vec<String>>,
 ) {
     let mut changes = slices.changes();
     let mut saved = load_saved(pki_dir);
@@ -96,11 +148,8 @@ async fn learn_masters(
             .unwrap_or_default();
         if listed != current {
             current = listed;
-            let ranked = rank(current.clone(), node);
-            client.learn_servers(&ranked);
-            // With a single master there is nothing to spread, and the configured address may be the only reachable one.
-            let first = ranked.first().filter(|_| ranked.len() > 1).cloned();
-            preferred.send_if_modified(|known| std::mem::replace(known, first) != *known);
+            client.learn_servers(&rank(current.clone(), node));
+            live.send_replace(current.clone());
         }
         if current.iter().any(|master| !saved.contains(master)) {
             let (known, path) = (client.servers(), pki_dir.join(FILE));
@@ -148,24 +197,23 @@ mod tests {
 
     #[test]
     fn nodes_spread_evenly_and_only_those_of_a_lost_master_move() {
-        let masters = [
-            "https://10.0.0.1:6443",
-            "https://10.0.0.2:6443",
-            "https://10.0.0.3:6443",
-        ]
-        .map(str::to_owned);
-        let choice = |masters: &[String], node: usize| rank(masters.to_vec(), &format!("n{node}")).remove(0);
-        for (count, share) in [(3, 300..370), (2, 450..550)] {
-            for master in &masters[..count] {
-                let nodes = (0..1000)
-                    .filter(|node| choice(&masters[..count], *node) == *master)
-                    .count();
-                assert!(share.contains(&nodes), "{nodes} of 1,000 nodes use {master} of {count}");
-            }
-        }
-        for node in (0..1000).filter(|node| choice(&masters, *node) != masters[2]) {
-            assert_eq!(choice(&masters[..2], node), choice(&masters, node));
-        }
+        let mut nodes: Vec<Preference> = (0..6).map(Preference::new).collect();
+        let mut preferred = |live: &str| {
+            let live: Vec<String> = live.chars().map(String::from).collect();
+            let choice = |node: &mut Preference| node.update(&live).unwrap_or_else(|| "-".to_owned());
+            nodes.iter_mut().map(choice).collect::<String>()
+        };
+        assert_eq!(
+            ["a", "ab", "abc", "ac", "abc"].map(&mut preferred),
+            ["------", "ababab", "abcabc", "a-ca-c", "abcabc"]
+        );
+    }
+
+    #[test]
+    fn the_nodes_of_a_lost_master_go_to_different_masters() {
+        let masters = vec!["https://10.0.0.1:6443".to_owned(), "https://10.0.0.2:6443".to_owned()];
+        let to_first = (0..1000).filter(|node| rank(masters.clone(), &format!("n{node}")) == masters);
+        assert!((450..550).contains(&to_first.count()));
     }
 
     #[test]
