@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use futures::future::OptionFuture;
 use serde_json::{Value, json};
 use trierarch_api::Reason;
 use trierarch_api::json::{at, flag, has, items, str_field};
@@ -23,11 +24,14 @@ use trierarch_runtime::{quota, trees};
 
 use super::claim::validate_name;
 use super::notes::MountRecords;
+use super::orphans::{self, OrphanReporter};
 use super::usage::{Measurement, has_disk_pressure, shares_file_system};
 use crate::node::status::read_memory_and_disk;
 use crate::storage::context::StorageContext;
 use crate::{clock, threads};
 
+/// The path that lists the PersistentVolumes, with details only for those of this node.
+pub(super) const OUTLINES: &str = "/api/v1/persistentvolumes?outline=true";
 const PERIOD: Duration = Duration::from_secs(10);
 /// The pause between measurements is at least this many times as long as a measurement takes.
 const MEASURING_PAUSE_FACTOR: u32 = 100;
@@ -71,6 +75,7 @@ pub(super) async fn open(
             measure_one(&task_context, &task_volume, &path);
             warn_if_larger_than_disk(&task_context, &task_volume, &path);
         }
+        orphans::save_manifest(&task_volume, &path);
         if is_new_user
             && shares_file_system(&task_context.config.data_dir, &path)
             && has_disk_pressure(&task_context.config)
@@ -184,9 +189,11 @@ fn create(directory: &Path, bytes: u64) -> io::Result<()> {
         .try_for_each(|ancestor| File::open(ancestor)?.sync_all())
 }
 
-/// Removes released volumes, reports full ones, and records the directories that older releases have created.
+/// Removes released volumes, reports full and orphaned ones, and records the directories that older releases have created.
 pub(crate) async fn reconcile(context: Arc<StorageContext>) {
-    let volumes = Reflector::<Value>::start(context.client().clone(), "/api/v1/persistentvolumes?outline=true");
+    let volumes = Reflector::<Value>::start(context.client().clone(), OUTLINES);
+    volumes.ready().await;
+    let mut orphans = OrphanReporter::default();
     let (mut changes, mut due) = (volumes.changes(), tokio::time::Instant::now());
     loop {
         let local_volumes: Vec<_> = volumes
@@ -206,8 +213,10 @@ pub(crate) async fn reconcile(context: Arc<StorageContext>) {
         local_volumes
             .iter()
             .for_each(|(volume, directory)| context.volume_usage.resize(directory, claimed_bytes(volume)));
+        orphans.check(&context, &local_volumes).await;
         tokio::select! {
             _ = changes.changed() => {}
+            Some(()) = OptionFuture::from(orphans.due.map(tokio::time::sleep_until)) => {}
             () = tokio::time::sleep_until(due), if !local_volumes.is_empty() || !context.volume_usage.is_empty() => {
                 for (volume, _) in local_volumes.iter().filter(|(volume, directory)| creator(volume).is_some() && directory.is_dir()) {
                     if let Err(error) = record_directory_created(&context, volume).await {
@@ -238,7 +247,8 @@ async fn remove(context: &StorageContext, volume: &Value, directory: PathBuf) ->
     if remover(&set_reason("RemovingData").await?).is_some() {
         threads::run(move || {
             let _quotas_may_be_off_by_now = quota::set_limit(&directory, 0);
-            trees::remove(&directory)
+            trees::remove(&directory)?;
+            orphans::remove_manifest(&directory)
         })
         .await??;
         set_reason(DATA_REMOVED).await?;

@@ -15,6 +15,7 @@ mod mount;
 mod mount_options;
 pub(crate) mod movable;
 mod notes;
+mod orphans;
 mod ownership;
 mod sharing;
 pub(crate) mod usage;
