@@ -27,6 +27,9 @@ const REQUEUE_DELAY_MAX: SignedDuration = SignedDuration::from_secs(60);
 /// If a node is still alive this long after a request for its name, the name belongs to another host. An agent that has
 /// exited is detected sooner.
 const NAME_TAKEN_AFTER: SignedDuration = SignedDuration::from_secs(8);
+/// An agent reports a new address at about the same time as it requests a certificate for it. So a request for an
+/// address that its Node lacks is checked again up to this age.
+const NEW_ADDRESS_PERIOD: SignedDuration = SignedDuration::from_mins(1);
 /// Finished requests are deleted at this age (`Spec:` Kubernetes "Certificate signing request", automatic removal).
 const FINISHED_TTL: SignedDuration = SignedDuration::from_hours(1);
 /// Pending requests are deleted at this age.
@@ -205,11 +208,9 @@ fn plan(
             );
             approval_patch(object, &condition_of("Denied", "NameTaken", &name_taken_message, now))
         }
-        Decision::Later => {
-            let mut plan = delete_when_expired(object, PENDING_TTL, now);
-            let delay = (age(object, now) / 4).clamp(REQUEUE_DELAY_MIN, REQUEUE_DELAY_MAX);
-            plan.requeue_in(delay.try_into().unwrap_or(Duration::from_secs(1)));
-            plan
+        Decision::Later => check_again(object, now),
+        Decision::Leave(_) if request.signer == csr::SERVING_SIGNER && age(object, now) < NEW_ADDRESS_PERIOD => {
+            check_again(object, now)
         }
         Decision::Leave(why) => {
             tracing::debug!(
@@ -220,6 +221,14 @@ fn plan(
             delete_when_expired(object, PENDING_TTL, now)
         }
     }
+}
+
+/// Requeues a request that cannot be decided yet.
+fn check_again(object: &Object, now: Timestamp) -> Plan {
+    let mut plan = delete_when_expired(object, PENDING_TTL, now);
+    let delay = (age(object, now) / 4).clamp(REQUEUE_DELAY_MIN, REQUEUE_DELAY_MAX);
+    plan.requeue_in(delay.try_into().unwrap_or(Duration::from_secs(1)));
+    plan
 }
 
 /// Returns the addresses and liveness of the node that a request names.
@@ -495,6 +504,16 @@ mod tests {
                 "{denied}"
             );
         }
+    }
+
+    #[test]
+    fn a_request_for_an_address_that_the_node_has_not_reported_yet_is_checked_again() {
+        let request = pem(&["system:node:n1"], &["10.0.0.99"]);
+        let plan = Cluster::new().decide("system:node:n1", "system:nodes", csr::SERVING_SIGNER, &request, false);
+        assert_eq!(
+            (plan.actions.len(), plan.requeue_after),
+            (0, Some(REQUEUE_DELAY_MIN.unsigned_abs()))
+        );
     }
 
     #[test]
