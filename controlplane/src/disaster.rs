@@ -151,6 +151,27 @@ pub fn recover(data_dir: &Path) -> anyhow::Result<Survivor> {
     Ok(survivor)
 }
 
+/// Reads `member.json`. If the file is damaged or missing although the store belongs to a member, writes it again.
+pub(crate) fn load_or_repair_membership(data_dir: &Path) -> anyhow::Result<Option<Membership>> {
+    let loaded = join::load_membership(data_dir);
+    if let Ok(Some(membership)) = loaded {
+        return Ok(Some(membership));
+    }
+    let Ok(member) = inspect(data_dir) else {
+        return loaded.context(
+            "the master's ID is lost, and its store does not have it either: move the data directory away, and join the \
+             cluster again or restore a backup",
+        );
+    };
+    let membership = Membership {
+        id: member.node_id,
+        joined: true,
+    };
+    join::save_membership(data_dir, &membership)?;
+    tracing::warn!(path = %join::membership_path(data_dir).display(), "Rebuilt a damaged or missing file from the store");
+    Ok(Some(membership))
+}
+
 fn store_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("store")
 }

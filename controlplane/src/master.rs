@@ -184,7 +184,7 @@ pub fn run_with(config: MasterConfig, extras: Extras) -> anyhow::Result<()> {
 async fn identify(config: &MasterConfig, is_supervised: bool) -> anyhow::Result<(Membership, Bundle, Option<Joiner>)> {
     data_dir::prepare(&config.data_dir).with_context(|| format!("cannot create {}", config.data_dir.display()))?;
     let bundle = pki::load_bundle(&config.data_dir)?;
-    let membership = join::load_membership(&config.data_dir)?;
+    let membership = crate::disaster::load_or_repair_membership(&config.data_dir)?;
     if let (Start::Join { token, .. }, Some(bundle)) = (&config.start, &bundle)
         && !bundle.recognizes(token)
     {

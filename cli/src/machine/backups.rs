@@ -71,18 +71,28 @@ impl Backups {
         let file =
             block_on(target.fetch(&scratch.path().join("backup"))).with_context(|| format!("cannot read {source}"))?;
         let restored = disaster::restore_and_report(&file, &data_dir, &identity, &mut |_, _| ())?;
-        let credentials = if self.new_identity {
-            "Only the credentials below are valid"
-        } else {
-            "The old credentials stay valid"
-        };
         println!(
-            "Restored the cluster as it was at {:.0}. {credentials}.\n\
+            "Restored the cluster as it was at {:.0}.\n{}\n\
              Push your images again, and run kubectl delete node for each node that will not return.",
-            jiff::Timestamp::from_millisecond(restored.header.time_unix_ms)?
+            jiff::Timestamp::from_millisecond(restored.header.time_unix_ms)?,
+            describe_credentials(&identity)
         );
         print!("{}", describe_encrypted(&restored));
         Ok(())
+    }
+}
+
+/// Says which credentials a restored cluster on several machines accepts, and how its nodes return.
+pub fn describe_credentials(identity: &Identity) -> &'static str {
+    match identity {
+        Identity::Kept(_) => {
+            "The cluster has the CAs, keys and join tokens of that time. If you have rotated the CAs since, replace the \
+             kubeconfigs, and run the join command for nodes on each node. That keeps its pods and images."
+        }
+        Identity::New => {
+            "The cluster has new CAs, keys and join tokens. Replace the kubeconfigs, and run the join command for nodes \
+             on each node. That keeps its pods and images."
+        }
     }
 }
 

@@ -126,7 +126,12 @@ impl Instance {
             let error_context = || format!("cannot read {}", path.display());
             let instance: Self = match std::fs::read(&path) {
                 Err(error) if error.kind() == ErrorKind::NotFound => continue,
-                read => serde_json::from_slice(&read.with_context(error_context)?).with_context(error_context)?,
+                read => serde_json::from_slice(&read.with_context(error_context)?).with_context(|| {
+                    format!(
+                        "{} is damaged: restart the master or agent, which writes it again",
+                        path.display()
+                    )
+                })?,
             };
             if instance.role == role {
                 return Ok(Some(Self {

@@ -27,6 +27,8 @@ const AGENT_FILES: &[&str] = &[
     "memory",
     "network",
     "kubelet",
+    "floating.json",
+    "has-floating-addresses",
     trierarch_agent::shutdown::SOCKET,
     trierarch_ingress::LOG_DIRECTORY,
 ];

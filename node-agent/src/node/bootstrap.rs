@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD;
 use futures::StreamExt as _;
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{CertificateParams, DistinguishedName, DnType, KeyPair, SanType};
+use rustls::client::danger::ServerCertVerifier;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use rustls_pki_types::PrivateKeyDer;
@@ -22,7 +23,8 @@ use trierarch_api::Reason;
 use trierarch_client::{Client, ClientIdentity, Config, Error, JoinToken, Trust, fetch_authority, tls};
 use x509_parser::extensions::GeneralName;
 
-use super::credentials::{AUTHORITIES_FILE, Credentials};
+use super::credentials::{AUTHORITIES_FILE, Credentials, MasterVerifier};
+use super::rejoin::wait_for_other_authority;
 
 const COLLECTION: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const CLIENT_SIGNER: &str = "kubernetes.io/kube-apiserver-client-kubelet";
@@ -42,6 +44,11 @@ const ROTATION_PAUSE: Duration = Duration::from_secs(1);
 /// How many 401 responses (about 15 s) are tolerated because the masters may not know the token yet. After that the
 /// token counts as invalid.
 const UNAUTHORIZED_MAX: u32 = 18;
+/// The first and the longest pause after a certificate could not be obtained or saved.
+const RETRY_PAUSE_MIN: Duration = Duration::from_secs(2);
+const RETRY_PAUSE_MAX: Duration = Duration::from_secs(16);
+/// How long to try to join masters with another CA before all masters are checked again.
+const REJOIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a node needs to join.
 #[derive(Clone)]
@@ -78,7 +85,9 @@ pub enum BootstrapError {
     #[error("the certificate signing request was denied: {0}")]
     Denied(String),
     /// The masters reject the join token.
-    #[error("the join token has expired or was revoked: run trierarch join-token on a master to get a new one")]
+    #[error(
+        "the join token has expired or was revoked: run trierarch join-token on a master, and start the agent with the new token"
+    )]
     TokenRefused,
     /// The request was not approved in time.
     #[error("the certificate signing request {0} was not approved in time")]
@@ -110,6 +119,7 @@ pub struct Identity {
     /// The certificate of the streaming server, set by [`Identity::rotate_serving_certificate`].
     pub serving: Arc<ServingIdentity>,
     join: Join,
+    token_given_at: Timestamp,
     client_identity: Arc<ClientIdentity>,
 }
 
@@ -121,42 +131,56 @@ impl Identity {
     /// Returns a [`BootstrapError`]. A CA that does not match the token's pin, a missing token and a denied request are
     /// permanent errors.
     pub async fn obtain(join: Join) -> Result<Self, BootstrapError> {
+        Self::obtain_with(join, crate::clock::now()).await
+    }
+
+    /// Like [`Identity::obtain`], for a join token that the operator supplied at `token_given_at`. If the node's CAs have
+    /// changed since, the token cannot make the node trust another CA.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Identity::obtain`].
+    pub async fn obtain_with(join: Join, token_given_at: Timestamp) -> Result<Self, BootstrapError> {
         trierarch_runtime::private::create_dir(&join.pki_dir).map_err(|source| BootstrapError::File {
             path: join.pki_dir.clone(),
             source,
         })?;
         let ca_pem = load_or_fetch_ca(&join).await?;
         let credentials = Credentials::new(&ca_pem, &join.pki_dir)?;
-        let trust = &credentials.trust;
-        let (certificate, key) = match load(&join.pki_dir, "client")? {
-            Some(pair) if remaining_validity(&pair.0).is_some_and(|left| left.is_positive()) => pair,
-            Some((expired, _)) => {
-                let end = validity(&expired).map(|(_, end)| end.to_string());
-                tracing::warn!(
-                    node = join.node_name,
-                    end,
-                    "The node's client certificate has expired, joining again with the token"
-                );
-                request_with_join_token(&join, trust).await?
+        let verifier: Arc<dyn ServerCertVerifier> = Arc::new(MasterVerifier(Arc::clone(&credentials)));
+        let (certificate, key) = match load_client_certificate(&join)? {
+            Some(pair) => pair,
+            None => {
+                let masters = build_client(&join, &verifier, None, None)?;
+                let (certificate, key) = loop {
+                    tokio::select! {
+                        pair = Box::pin(request_with_join_token(&join, &verifier)) => break pair?,
+                        trust = Box::pin(wait_for_other_authority(&masters, &credentials, join.token.as_ref(), token_given_at)) => {
+                            credentials.adopt_pinned(&trust.pem())?;
+                        }
+                    }
+                };
+                save_eventually(&join.pki_dir, "client", &certificate, &key).await;
+                (certificate, key)
             }
-            None => request_with_join_token(&join, trust).await?,
         };
         let presented =
             ClientIdentity::from_pem(&certificate, &key).map_err(|e| BootstrapError::Unusable(e.to_string()))?;
-        let client = build_client(&join, trust, Some(Arc::clone(&presented)), None)?;
+        let client = build_client(&join, &verifier, Some(Arc::clone(&presented)), None)?;
         let serving = Arc::new(ServingIdentity::default());
         if let Some((certificate, key)) = load(&join.pki_dir, "serving")?
             && remaining_validity(&certificate).is_some_and(|left| left.is_positive())
             && !has_stale_address(&certificate, &join.addresses)
+            && let Ok(usable) = certified_key(&certificate, &key)
         {
-            serving.0.store(Some(Arc::new(certified_key(&certificate, &key)?)));
+            serving.0.store(Some(Arc::new(usable)));
         }
         Ok(Self {
             client,
-            authority_pem: ca_pem,
+            authority_pem: credentials.trust.pem(),
             credentials,
             serving,
             join,
+            token_given_at,
             client_identity: presented,
         })
     }
@@ -175,43 +199,64 @@ impl Identity {
         }
     }
 
-    /// Renews the client certificate whenever it is due, and never returns. Failures are logged and retried.
+    /// Renews the client certificate whenever it is due or the masters have another CA, and never returns. Failures are
+    /// logged and retried.
     pub async fn rotate_client_certificate(self) {
-        let mut is_new = false;
+        let (mut is_new, mut pause) = (false, RETRY_PAUSE_MIN);
         loop {
-            self.wait_until_due("client", is_new).await;
-            let renewed = async {
-                let (certificate, key) = if has_expired(&self.join.pki_dir, "client") {
-                    tracing::warn!(
-                        node = self.join.node_name,
-                        "The node's client certificate has expired, joining again with the token"
-                    );
-                    // No master was reachable in time to renew the certificate.
-                    request_with_join_token(&self.join, &self.credentials.trust).await?
-                } else if self.credentials.is_distrusted("client") {
-                    tracing::warn!(
-                        node = self.join.node_name,
-                        "The CA of the node's client certificate was removed, joining again with the token"
-                    );
-                    request_with_join_token(&self.join, &self.credentials.trust).await?
-                } else {
-                    let (request, key) = signing_request(&self.join.node_name, &[], &[])?;
-                    let certificate = request_certificate(
-                        &self.client,
-                        &request,
-                        CLIENT_SIGNER,
-                        &["digital signature", "client auth"],
-                    )
-                    .await?;
-                    save(&self.join.pki_dir, "client", &certificate, &key)?;
-                    (certificate, key)
-                };
-                self.client_identity
-                    .replace(&certificate, &key)
-                    .map_err(|e| BootstrapError::Unusable(e.to_string()))
+            let renewal = async {
+                self.wait_until_due("client", is_new).await;
+                self.renew_client_certificate(&self.credentials.trust).await
             };
-            is_new = log_outcome("client", renewed.await).await;
+            let token = self.join.token.as_ref();
+            let renewed = tokio::select! {
+                renewed = Box::pin(renewal) => renewed,
+                trust = Box::pin(wait_for_other_authority(&self.client, &self.credentials, token, self.token_given_at)) => {
+                    match tokio::time::timeout(REJOIN_TIMEOUT, Box::pin(self.rejoin(&trust))).await {
+                        Ok(rejoined) => rejoined,
+                        Err(_elapsed) => continue,
+                    }
+                }
+            };
+            is_new = log_outcome("client", renewed, &mut pause).await;
         }
+    }
+
+    /// Changes over to the masters that have this CA. The node keeps its CAs until those masters have admitted it.
+    async fn rejoin(&self, trust: &Arc<Trust>) -> Result<(), BootstrapError> {
+        let (certificate, key) = self.replace_client_certificate(trust).await?;
+        let adopted = self.credentials.adopt_pinned(&trust.pem());
+        save_eventually(&self.join.pki_dir, "client", &certificate, &key).await;
+        adopted
+    }
+
+    async fn renew_client_certificate(&self, trust: &Arc<Trust>) -> Result<(), BootstrapError> {
+        let (certificate, key) = self.replace_client_certificate(trust).await?;
+        save_eventually(&self.join.pki_dir, "client", &certificate, &key).await;
+        Ok(())
+    }
+
+    /// Obtains a client certificate and starts to use it. Returns the certificate and its key.
+    async fn replace_client_certificate(&self, trust: &Arc<Trust>) -> Result<(String, String), BootstrapError> {
+        let (join, verifier) = (&self.join, Arc::<Trust>::clone(trust) as Arc<dyn ServerCertVerifier>);
+        // The masters may accept a certificate from a CA that they do not know, because it is cross-signed. They then
+        // refuse to give the running node's name to a join token, so the certificate is tried first.
+        let client = build_client(join, &verifier, Some(Arc::clone(&self.client_identity)), None)?;
+        client.learn_servers(&self.client.servers());
+        let (certificate, key) = match request_client_certificate(&client, &join.node_name, 0).await {
+            Err(BootstrapError::Client(error)) if error.reason() == Some(Reason::Unauthorized) => {
+                tracing::warn!(
+                    node = join.node_name,
+                    "The masters refused the node's client certificate, joining again with the token"
+                );
+                request_with_join_token(join, &verifier).await?
+            }
+            outcome => outcome?,
+        };
+        self.client_identity
+            .replace(&certificate, &key)
+            .map_err(|e| BootstrapError::Unusable(e.to_string()))?;
+        Ok((certificate, key))
     }
 
     /// Requests the serving certificate, renews it whenever it is due, and never returns. The node must register its
@@ -220,7 +265,7 @@ impl Identity {
     /// On a host that also runs a master, the node's addresses belong to the master. The certificate then holds only
     /// the node's identity, which is all that masters check.
     pub async fn rotate_serving_certificate(self) {
-        let (mut include_names, mut is_new) = (true, false);
+        let (mut include_names, mut is_new, mut pause) = (true, false, RETRY_PAUSE_MIN);
         loop {
             if self.serving.0.load().is_some() {
                 self.wait_until_due("serving", is_new).await;
@@ -238,16 +283,17 @@ impl Identity {
                     &request,
                     SERVING_SIGNER,
                     &["digital signature", "server auth"],
+                    UNAUTHORIZED_MAX,
                 )
                 .await?;
                 let usable = certified_key(&certificate, &key)?;
-                save(&self.join.pki_dir, "serving", &certificate, &key)?;
                 self.serving.0.store(Some(Arc::new(usable)));
+                save_eventually(&self.join.pki_dir, "serving", &certificate, &key).await;
                 Ok(())
             };
             let renewed = renewed.await;
             include_names = should_request_names(include_names, &renewed);
-            is_new = log_outcome("serving", renewed).await;
+            is_new = log_outcome("serving", renewed, &mut pause).await;
         }
     }
 }
@@ -262,10 +308,13 @@ fn should_request_names(before: bool, outcome: &Result<(), BootstrapError>) -> b
     }
 }
 
-/// Logs the outcome and pauses after a failure. Returns whether a new certificate was obtained.
-async fn log_outcome(name: &str, outcome: Result<(), BootstrapError>) -> bool {
+/// Logs the outcome and waits for `pause` after a failure. Returns whether a new certificate was obtained.
+async fn log_outcome(name: &str, outcome: Result<(), BootstrapError>, pause: &mut Duration) -> bool {
     match &outcome {
-        Ok(()) => tracing::info!(certificate = name, "Obtained a certificate"),
+        Ok(()) => {
+            tracing::info!(certificate = name, "Obtained a certificate");
+            *pause = RETRY_PAUSE_MIN;
+        }
         Err(error) => {
             crate::metrics::masters::renewal_failed(name);
             tracing::warn!(
@@ -273,7 +322,8 @@ async fn log_outcome(name: &str, outcome: Result<(), BootstrapError>) -> bool {
                 error = error as &dyn std::error::Error,
                 "Could not obtain a certificate, trying again"
             );
-            tokio::time::sleep(Duration::from_secs(2)).await;
+            tokio::time::sleep(*pause).await;
+            *pause = (*pause * 2).min(RETRY_PAUSE_MAX);
         }
     }
     outcome.is_ok()
@@ -281,11 +331,11 @@ async fn log_outcome(name: &str, outcome: Result<(), BootstrapError>) -> bool {
 
 fn build_client(
     join: &Join,
-    trust: &Arc<Trust>,
+    verifier: &Arc<dyn ServerCertVerifier>,
     identity: Option<Arc<ClientIdentity>>,
     token: Option<String>,
 ) -> Result<Client, BootstrapError> {
-    let config = tls::config_with_verifier(Arc::<Trust>::clone(trust), identity)
+    let config = tls::config_with_verifier(Arc::clone(verifier), identity)
         .map_err(|e| BootstrapError::Unusable(e.to_string()))?;
     let client = Client::new(Config {
         servers: join.servers.clone(),
@@ -298,47 +348,98 @@ fn build_client(
     Ok(client)
 }
 
-/// Returns the pinned CA certificate, from disk or from a master.
+/// Returns the saved CA certificates. If they are missing or damaged, fetches the one that the token pins.
 async fn load_or_fetch_ca(join: &Join) -> Result<String, BootstrapError> {
     let path = join.pki_dir.join(AUTHORITIES_FILE);
-    match std::fs::read_to_string(&path) {
-        Ok(pem) => return Ok(pem),
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(source) => return Err(BootstrapError::File { path, source }),
+    let is_damaged = match read(&path)? {
+        Some(pem) if Trust::new(&pem).is_ok() => return Ok(pem),
+        saved => saved.is_some(),
+    };
+    let Some(token) = &join.token else {
+        return Err(match is_damaged {
+            true => damaged(path),
+            false => BootstrapError::NoToken(join.pki_dir.clone()),
+        });
+    };
+    if is_damaged {
+        tracing::warn!(path = %path.display(), "The CA certificates are damaged, fetching them with the token");
     }
-    let token = join
-        .token
-        .as_ref()
-        .ok_or_else(|| BootstrapError::NoToken(join.pki_dir.clone()))?;
-    let pem = retry_while_unreachable(|| fetch_authority(&join.servers, token)).await?;
+    let pem = match retry_while_unreachable(UNAUTHORIZED_MAX, || fetch_authority(&join.servers, token)).await {
+        // The token is from before a rotation of the CAs.
+        Err(Error::Config(_)) if is_damaged => return Err(damaged(path)),
+        fetched => fetched?,
+    };
     write(&path, &pem)?;
     Ok(pem)
 }
 
-async fn request_with_join_token(join: &Join, trust: &Arc<Trust>) -> Result<(String, String), BootstrapError> {
+/// Returns the saved client certificate and its key, or `None` if the node must join with the token.
+fn load_client_certificate(join: &Join) -> Result<Option<(String, String)>, BootstrapError> {
+    let Some((certificate, key)) = load(&join.pki_dir, "client")? else {
+        return Ok(None);
+    };
+    let end = validity(&certificate).map(|(_, end)| end);
+    if end.is_none() || ClientIdentity::from_pem(&certificate, &key).is_err() {
+        let path = join
+            .pki_dir
+            .join(if end.is_none() { "client.pem" } else { "client.key" });
+        if join.token.is_none() {
+            return Err(damaged(path));
+        }
+        tracing::warn!(path = %path.display(), "The node's client certificate is damaged, joining again with the token");
+        return Ok(None);
+    }
+    if let Some(end) = end.filter(|end| *end <= Timestamp::now()) {
+        tracing::warn!(node = join.node_name, %end, "The node's client certificate has expired, joining again with the token");
+        return Ok(None);
+    }
+    Ok(Some((certificate, key)))
+}
+
+/// Returns the error for a file that only a join token can replace.
+fn damaged(path: PathBuf) -> BootstrapError {
+    let advice = "the file is damaged; to replace it, start the agent with the command that trierarch join-token prints on a master";
+    BootstrapError::File {
+        path,
+        source: std::io::Error::new(std::io::ErrorKind::InvalidData, advice),
+    }
+}
+
+async fn request_with_join_token(
+    join: &Join,
+    verifier: &Arc<dyn ServerCertVerifier>,
+) -> Result<(String, String), BootstrapError> {
     let token = join
         .token
         .as_ref()
         .ok_or_else(|| BootstrapError::NoToken(join.pki_dir.clone()))?;
-    let client = build_client(join, trust, None, Some(token.bootstrap_token()))?;
+    let client = build_client(join, verifier, None, Some(token.bootstrap_token()))?;
     loop {
-        let (request, key) = signing_request(&join.node_name, &[], &[])?;
-        match request_certificate(&client, &request, CLIENT_SIGNER, &["digital signature", "client auth"]).await {
-            Ok(certificate) => {
-                save(&join.pki_dir, "client", &certificate, &key)?;
-                return Ok((certificate, key));
-            }
+        match request_client_certificate(&client, &join.node_name, UNAUTHORIZED_MAX).await {
             Err(error @ BootstrapError::NotApproved(_)) => tracing::warn!(%error, "Requesting a certificate again"),
             Err(BootstrapError::Client(error)) if error.reason() == Some(Reason::Unauthorized) => {
                 return Err(BootstrapError::TokenRefused);
             }
-            Err(error) => return Err(error),
+            outcome => return outcome,
         }
     }
 }
 
-/// Retries while the masters are unreachable or respond that they cannot serve yet (elections, startup).
-async fn retry_while_unreachable<T, F>(mut attempt: impl FnMut() -> F) -> Result<T, Error>
+/// Returns a new client certificate and its key.
+async fn request_client_certificate(
+    client: &Client,
+    node: &str,
+    unauthorized_max: u32,
+) -> Result<(String, String), BootstrapError> {
+    let (request, key) = signing_request(node, &[], &[])?;
+    let usages = ["digital signature", "client auth"];
+    let certificate = request_certificate(client, &request, CLIENT_SIGNER, &usages, unauthorized_max).await?;
+    Ok((certificate, key))
+}
+
+/// Retries while the masters are unreachable or respond that they cannot serve yet (elections, startup). At most
+/// `unauthorized_max` responses with the status 401 are retried.
+async fn retry_while_unreachable<T, F>(unauthorized_max: u32, mut attempt: impl FnMut() -> F) -> Result<T, Error>
 where
     F: Future<Output = Result<T, Error>>,
 {
@@ -359,10 +460,10 @@ where
         };
         failures += 1;
         unauthorized += u32::from(error.reason() == Some(Reason::Unauthorized));
-        if !is_transient || unauthorized > UNAUTHORIZED_MAX {
+        if !is_transient || unauthorized > unauthorized_max {
             return Err(error);
         }
-        if failures.is_multiple_of(10) {
+        if failures.is_multiple_of(10) && error.reason() != Some(Reason::Unauthorized) {
             tracing::warn!(%error, "Still waiting for a master");
         }
         tokio::time::sleep(pause).await;
@@ -390,13 +491,14 @@ async fn request_certificate(
     request: &str,
     signer: &str,
     usages: &[&str],
+    unauthorized_max: u32,
 ) -> Result<String, BootstrapError> {
     let object = json!({
         "apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
         "metadata": {"generateName": "node-csr-"},
         "spec": {"request": STANDARD.encode(request), "signerName": signer, "usages": usages},
     });
-    let created: Value = retry_while_unreachable(|| client.create(COLLECTION, &object)).await?;
+    let created: Value = retry_while_unreachable(unauthorized_max, || client.create(COLLECTION, &object)).await?;
     let name = created["metadata"]["name"].as_str().unwrap_or_default().to_owned();
     tracing::info!(name, signer, "Requested a certificate");
     let waiting = wait_for_outcome(
@@ -419,7 +521,7 @@ async fn wait_for_outcome(client: &Client, name: &str, created_version: &str) ->
         {
             return outcome;
         }
-        let current: Value = retry_while_unreachable(|| client.get(&path)).await?;
+        let current: Value = retry_while_unreachable(UNAUTHORIZED_MAX, || client.get(&path)).await?;
         if let Some(outcome) = request_outcome(&current) {
             return outcome;
         }
@@ -500,11 +602,6 @@ pub(super) fn saved_validity(pki_dir: &Path, name: &str) -> Option<(Timestamp, T
     validity(&load(pki_dir, name).ok()??.0)
 }
 
-/// Returns whether a certificate has expired, or is not yet valid because the clock was set back.
-fn has_expired(pki_dir: &Path, name: &str) -> bool {
-    saved_validity(pki_dir, name).is_none_or(|(start, end)| !(start..end).contains(&Timestamp::now()))
-}
-
 /// Sleeps until the certificate is due for renewal. `is_new` means that it was just signed. If a new certificate is
 /// already due, this host's clock differs from the leader's, and an immediate renewal would not help.
 async fn wait_for_renewal(pki_dir: &Path, name: &str, is_new: bool) {
@@ -538,18 +635,39 @@ fn has_stale_address(certificate: &str, node_addresses: &[IpAddr]) -> bool {
         .is_ok_and(|parsed| matches!(parsed.subject_alternative_name(), Ok(Some(names)) if names.value.general_names.iter().any(is_stale)))
 }
 
+/// Reads a file that may be missing. Damaged text is returned too, so that the caller can replace the file.
+fn read(path: &Path) -> Result<Option<String>, BootstrapError> {
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(Some(String::from_utf8_lossy(&bytes).into_owned())),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
+        Err(source) => Err(BootstrapError::File {
+            path: path.to_owned(),
+            source,
+        }),
+    }
+}
+
 pub(super) fn load(pki_dir: &Path, name: &str) -> Result<Option<(String, String)>, BootstrapError> {
-    let read = |suffix: &str| {
-        let path = pki_dir.join(format!("{name}.{suffix}"));
-        match std::fs::read_to_string(&path) {
-            Ok(text) => Ok(Some(text)),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(source) => Err(BootstrapError::File { path, source }),
-        }
-    };
+    let read = |suffix: &str| read(&pki_dir.join(format!("{name}.{suffix}")));
     let Some(key) = read("key")? else { return Ok(None) };
     let next = read("next")?.filter(|certificate| certified_key(certificate, &key).is_ok());
     Ok(next.or(read("pem")?).map(|certificate| (certificate, key)))
+}
+
+/// Saves a certificate and its key, and retries until that succeeds. Another certificate could not be saved either.
+async fn save_eventually(pki_dir: &Path, name: &str, certificate: &str, key: &str) {
+    let Err(error) = save(pki_dir, name, certificate, key) else {
+        return;
+    };
+    crate::metrics::masters::renewal_failed(name);
+    tracing::error!(
+        certificate = name,
+        error = &error as &dyn std::error::Error,
+        "Could not save a certificate: free up disk space or repair the disk; the agent keeps trying"
+    );
+    while save(pki_dir, name, certificate, key).is_err() {
+        tokio::time::sleep(RETRY_PAUSE_MIN).await;
+    }
 }
 
 /// Saves a certificate and its key. After a crash at any point, the key on disk has its matching certificate: the old
@@ -640,6 +758,56 @@ mod tests {
         assert_eq!(load(dir.path(), "client").unwrap(), Some(old));
         write(&dir.path().join("client.key"), &new.1).unwrap();
         assert_eq!(load(dir.path(), "client").unwrap(), Some(new));
+    }
+
+    #[tokio::test]
+    async fn a_damaged_file_is_replaced_or_named_with_advice() {
+        let _installed = trierarch_tls::provider().install_default();
+        for (file, needs_token) in [
+            ("authority.pem", true),
+            ("client.pem", true),
+            ("client.key", true),
+            ("serving.pem", false),
+            ("serving.key", false),
+        ] {
+            for content in [&b""[..], b"\xff\0"] {
+                let (dir, (certificate, key)) = (tempfile::tempdir().unwrap(), pair("n1"));
+                write(&dir.path().join(AUTHORITIES_FILE), &certificate).unwrap();
+                for name in ["client", "serving"] {
+                    save(dir.path(), name, &certificate, &key).unwrap();
+                }
+                std::fs::write(dir.path().join(file), content).unwrap();
+                let join = Join {
+                    node_name: "n1".to_owned(),
+                    addresses: Vec::new(),
+                    servers: vec!["https://127.0.0.1:1".to_owned()],
+                    token: None,
+                    pki_dir: dir.path().to_owned(),
+                    user_agent: String::new(),
+                };
+                match Identity::obtain(join).await {
+                    Ok(identity) => assert!(!needs_token && identity.serving.0.load().is_none(), "{file}"),
+                    Err(error) => {
+                        let text = format!("{:#}", anyhow::Error::from(error));
+                        assert!(
+                            needs_token && text.contains(file) && text.contains("join-token"),
+                            "{text}"
+                        );
+                    }
+                }
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn a_certificate_is_kept_until_it_can_be_saved() {
+        let (dir, (certificate, key)) = (tempfile::tempdir().unwrap(), pair("n1"));
+        let pki_dir = dir.path().join("pki");
+        let mut saving = Box::pin(save_eventually(&pki_dir, "client", &certificate, &key));
+        assert!(futures::poll!(&mut saving).is_pending());
+        std::fs::create_dir(&pki_dir).unwrap();
+        saving.await;
+        assert_eq!(load(&pki_dir, "client").unwrap(), Some((certificate, key)));
     }
 
     #[test]

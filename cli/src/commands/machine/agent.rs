@@ -92,18 +92,47 @@ pub struct Args {
 /// # Errors
 /// Fails if the file cannot be read or the token is invalid.
 pub fn token(text: Option<&str>, file: Option<&Path>) -> anyhow::Result<Option<JoinToken>> {
-    let text = match (text, file) {
-        (Some(text), _) => Some(text.to_owned()),
-        (None, Some(path)) => match std::fs::read(path) {
-            Ok(bytes) => Some(
-                trierarch_runtime::text::decode(&bytes).with_context(|| format!("cannot read {}", path.display()))?,
-            ),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
-            Err(error) => return Err(error).with_context(|| format!("cannot read {}", path.display())),
-        },
-        (None, None) => None,
+    let path = match (text, file) {
+        (Some(text), _) => return Ok(Some(text.parse()?)),
+        (None, Some(path)) => path,
+        (None, None) => return Ok(None),
     };
-    Ok(text.map(|text| text.parse()).transpose()?)
+    let error_context = || format!("cannot read {}", path.display());
+    let bytes = match std::fs::read(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
+        read => read.with_context(error_context)?,
+    };
+    let text = trierarch_runtime::text::decode(&bytes).with_context(error_context)?;
+    Ok(Some(text.parse().with_context(error_context)?))
+}
+
+/// Like [`token`], but ignores a damaged file if the machine `has_joined`, because it then starts without a token.
+///
+/// # Errors
+/// Fails as [`token`] does.
+pub fn token_to_start(text: Option<&str>, file: Option<&Path>, has_joined: bool) -> anyhow::Result<Option<JoinToken>> {
+    match token(text, file) {
+        Err(error) if has_joined && text.is_none() => {
+            tracing::warn!(
+                error = format!("{error:#}"),
+                "Started without the join token: save the one that trierarch join-token prints on a master in the file"
+            );
+            Ok(None)
+        }
+        outcome => outcome,
+    }
+}
+
+/// Returns when the operator supplied the token: when its file was written, or now if it is not from a file.
+fn token_given_at(args: &Args) -> jiff::Timestamp {
+    let file = match &args.token {
+        Some(_) => machine::config_file::source_of("token"),
+        None => args.token_file.as_deref(),
+    };
+    file.map_or_else(jiff::Timestamp::now, |path| {
+        let modified = std::fs::metadata(path).and_then(|file| file.modified());
+        modified.map_or(jiff::Timestamp::MIN, trierarch_agent::clock::timestamp)
+    })
 }
 
 /// Rejects the server token, so that the masters' secret is not stored on nodes. A node that has already joined only
@@ -148,8 +177,10 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         cgroup_parent: Some(args.cgroup_parent.clone()),
         is_service: service::is_started_by_unit(),
     };
+    let has_joined = !args.service && instance.data_dir.join("pki/client.pem").exists();
+    let token_given_at = token_given_at(&args);
     let join = Join {
-        token: token(args.token.as_deref(), args.token_file.as_deref())?,
+        token: token_to_start(args.token.as_deref(), args.token_file.as_deref(), has_joined)?,
         ..instance.join_settings()
     };
     check_token(&join)?;
@@ -177,7 +208,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     }
     let (has_fixed_address, masters) = (args.address.is_some(), args.join.clone());
     let node = async move {
-        let identity = Identity::obtain(join).await?;
+        let identity = Identity::obtain_with(join, token_given_at).await?;
         if !args.supervised
             && let Err(error) = instance.save()
         {

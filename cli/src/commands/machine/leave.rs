@@ -21,7 +21,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(120);
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 A node's pods are evicted; those that remain are stopped as a deletion would, unless a second Ctrl-C kills them. Then a master gives up its
-vote. The services are stopped, and their store, keys, containers, volumes, images, interfaces, firewall rules and cgroups are removed.
+vote. The services are stopped, and their store, keys, containers, images, interfaces, firewall rules and cgroups are removed.
 The trierarch binary and the files of hostPath volumes and PersistentVolumeClaims are kept.")]
 pub struct Args {
     /// Data directory of this machine's master and node
@@ -69,7 +69,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
             remove::stop(node).await?;
             remove::wipe(node)?;
             println!(
-                "Node {} has left: its containers, volumes, images, keys and network are removed.",
+                "Node {} has left: its containers, images, keys and network are removed.",
                 node.name
             );
             if let Some(kept) = Some(node.data_dir.join("volumes")).filter(|kept| kept.exists()) {

@@ -8,6 +8,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use trierarch_controlplane::backups::Target;
 use trierarch_controlplane::identity::pki;
+use trierarch_controlplane::join::load_membership;
 use trierarch_controlplane::master::{self, Extras, MasterConfig, Start};
 use trierarch_raft::OpenError;
 
@@ -139,19 +140,20 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     };
     let creates_cluster = args.init || args.backups.restore.is_some();
     let is_first_start = creates_cluster && !pki::bundle_path(&args.data_dir).exists();
-    let token = super::agent::token(args.token.as_deref(), args.token_file.as_deref())?;
+    let has_joined = !args.service && matches!(load_membership(&args.data_dir), Ok(Some(member)) if member.joined);
+    let token = super::agent::token_to_start(args.token.as_deref(), args.token_file.as_deref(), has_joined)?;
     let start = match (args.init, args.join.is_empty(), token.clone()) {
         (true, ..) => Start::Init,
         (false, false, Some(token)) => Start::Join {
             servers: args.join.clone(),
             token,
         },
-        (false, false, None) => {
+        (false, false, None) if !has_joined => {
             bail!(
                 "joining needs the cluster's server token: pass --token-file or --token; trierarch join-token on a master prints it"
             )
         }
-        (false, true, _) => Start::Resume,
+        (false, ..) => Start::Resume,
     };
     let images_dir = args.images_dir.unwrap_or_else(|| args.data_dir.join("images"));
     let load_balancer_range = args.range.outside(&args.networks)?;

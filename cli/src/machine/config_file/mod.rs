@@ -37,7 +37,13 @@ pub struct ConfigOption {
 
 /// Returns whether this process took the option `key` from the file.
 pub fn has_set(key: &str) -> bool {
-    LOADED.get().is_some_and(|(_, keys)| keys.iter().any(|set| set == key))
+    source_of(key).is_some()
+}
+
+/// Returns the path of the file, if this process took the option `key` from it.
+pub fn source_of(key: &str) -> Option<&'static Path> {
+    let (path, keys) = LOADED.get()?;
+    keys.iter().any(|set| set == key).then_some(path)
 }
 
 /// Logs which options came from the file, without their values.

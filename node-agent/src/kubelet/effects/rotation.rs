@@ -17,7 +17,8 @@ use crate::node::credentials::Credentials;
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// Reads the cluster's credentials at the start, and again whenever the Node's annotations call for it.
+/// Reads the cluster's credentials at the start, and again whenever the Node's annotations or a master's certificate
+/// call for it.
 pub(crate) async fn follow(context: Arc<NodeContext>, pods: Reflector<Pod>) {
     let Some(credentials) = &context.config.credentials else {
         return;
@@ -44,12 +45,14 @@ pub(crate) async fn follow(context: Arc<NodeContext>, pods: Reflector<Pod>) {
                     "Could not follow a rotation of credentials, trying again"
                 ),
             }
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(PAUSE_MIN).await;
+            let _elapsed = tokio::time::timeout(pause - PAUSE_MIN, credentials.unexpected_authority.notified()).await;
             pause = (pause * 3 / 2).min(PAUSE_MAX);
         }
         while annotation(&context, WANTED_ANNOTATION) == wanted {
-            if changes.changed().await.is_err() {
-                return;
+            tokio::select! {
+                changed = changes.changed() => if changed.is_err() { return },
+                () = credentials.unexpected_authority.notified() => break,
             }
         }
     }
@@ -70,9 +73,7 @@ async fn catch_up(
     let public: PublicCredentials = context.client().get(rotation::PATH).await?;
     // This makes the tasks that renew the node's certificates replace outdated ones.
     credentials.adopt(&public)?;
-    if !should_report {
-        return Ok(true);
-    }
+    // The tokens are checked even without an annotation, because a restore can bring back a key from before any rotation.
     pods.ready().await;
     if pods
         .objects()
@@ -81,6 +82,9 @@ async fn catch_up(
     {
         credentials.outdated_tokens.send_replace(());
         return Ok(false);
+    }
+    if !should_report {
+        return Ok(true);
     }
     if !credentials.is_current("client") || !credentials.is_current("serving") {
         return Ok(false);
