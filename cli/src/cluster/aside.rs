@@ -21,9 +21,17 @@ pub const CLUSTER_ENTRIES: [&str; 7] = [
 /// # Errors
 /// Fails if a master's or node's directory is or contains a mount point, or if an entry cannot be moved.
 pub fn move_to_backup(data_dir: &Path, now: jiff::Timestamp) -> anyhow::Result<PathBuf> {
+    move_entries(data_dir, &CLUSTER_ENTRIES, now)
+}
+
+/// Like [`move_to_backup`], but moves only `entries`, which are paths below `data_dir`.
+///
+/// # Errors
+/// Fails if an entry is or contains a mount point, or cannot be moved.
+pub fn move_entries(data_dir: &Path, entries: &[impl AsRef<Path>], now: jiff::Timestamp) -> anyhow::Result<PathBuf> {
     let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-    let mount_points = ["masters", "nodes"]
-        .into_iter()
+    let mount_points = entries
+        .iter()
         .flat_map(|part| mounts_below(&mounts, &data_dir.join(part)))
         .collect::<Vec<_>>();
     if let Some(mount_point) = mount_points.first() {
@@ -33,10 +41,13 @@ pub fn move_to_backup(data_dir: &Path, now: jiff::Timestamp) -> anyhow::Result<P
         );
     }
     let backup_dir = data_dir.join(crate::data_dir::unused_backup_name(data_dir, now, ""));
-    trierarch_runtime::private::create_dir(&backup_dir)
-        .with_context(|| format!("cannot create {}", backup_dir.display()))?;
-    for part in CLUSTER_ENTRIES {
-        match std::fs::rename(data_dir.join(part), backup_dir.join(part)) {
+    for part in entries {
+        let target = backup_dir.join(part);
+        for directory in [&backup_dir, target.parent().unwrap_or(&backup_dir)] {
+            trierarch_runtime::private::create_dir(directory)
+                .with_context(|| format!("cannot create {}", directory.display()))?;
+        }
+        match std::fs::rename(data_dir.join(part), target) {
             Err(error) if error.kind() != ErrorKind::NotFound => {
                 return Err(error).with_context(|| {
                     format!(
@@ -50,6 +61,17 @@ pub fn move_to_backup(data_dir: &Path, now: jiff::Timestamp) -> anyhow::Result<P
         }
     }
     Ok(backup_dir)
+}
+
+/// Returns the `aside-TIME` directories in `data_dir`, oldest first.
+pub fn list(data_dir: &Path) -> Vec<PathBuf> {
+    let entries = std::fs::read_dir(data_dir).into_iter().flatten().flatten();
+    let mut found: Vec<PathBuf> = entries
+        .filter(|entry| entry.file_name().to_string_lossy().starts_with("aside-"))
+        .map(|entry| entry.path())
+        .collect();
+    found.sort();
+    found
 }
 
 /// Returns the mount points at and below `directory`, newest first. `mounts` is the content of `/proc/self/mounts`
@@ -89,6 +111,7 @@ mod tests {
             .collect();
         left.sort();
         assert_eq!(left, ["aside-20261221-050607", "images", "log"]);
+        assert_eq!(list(dir.path()), [backup_dir]);
     }
 
     #[test]

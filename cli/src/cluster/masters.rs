@@ -25,7 +25,7 @@ pub struct Master {
 
 /// The masters of a cluster, and the client configuration for connecting to them.
 pub struct ClusterMasters {
-    /// All masters, including those that are down.
+    /// All masters that have not been removed, including those that are down.
     pub masters: Vec<Master>,
     /// The topology, if the cluster was created by `up`.
     pub topology: Option<Topology>,
@@ -47,7 +47,7 @@ impl ClusterMasters {
                 address: format!("{}:{API_PORT}", host.address),
             };
             return Ok(Self {
-                masters: topology.masters.iter().map(master).collect(),
+                masters: topology.active_masters().map(master).collect(),
                 topology: Some(topology),
                 config,
             });

@@ -4,6 +4,7 @@ pub mod admin_config;
 pub mod aside;
 pub mod cgroup;
 pub mod check;
+pub mod disaster;
 pub mod experiment;
 pub mod files;
 pub mod forward;
@@ -61,6 +62,15 @@ pub fn load(data_dir: &Path) -> anyhow::Result<Option<Topology>> {
     };
     // the directory may have been moved since the file was written
     Ok(found.map(|topology| Topology { data_dir, ..topology }))
+}
+
+/// Returns the `--data-dir` option that other commands need for this cluster, or an empty string for the default
+/// directory.
+pub fn data_dir_option(data_dir: &Path) -> String {
+    match data_dir == Path::new(crate::DEFAULT_DATA_DIR) {
+        true => String::new(),
+        false => format!(" --data-dir {}", data_dir.display()),
+    }
 }
 
 /// Returns the cluster's supervisor process if it is running.

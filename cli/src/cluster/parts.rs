@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::Context as _;
 use trierarch_controlplane::identity::pki;
+use trierarch_controlplane::join::membership_path;
 use trierarch_network::bridge::{Attachment, Bridge};
 use trierarch_network::{Cidr, NetnsRef, netns, resolv};
 
@@ -148,9 +149,10 @@ pub fn master(topology: &Topology, host: &Host, program: &Path) -> anyhow::Resul
     }
     command.args(&topology.server_args);
     let has_secrets = pki::load_bundle(&topology.master_dir(host)).is_ok_and(|bundle| bundle.is_some());
+    let is_member = |host| membership_path(&topology.master_dir(host)).exists();
     match topology.masters.first() {
-        // without the cluster's secrets, `--init` would bootstrap a new cluster
-        Some(first) if first == host && has_secrets => command.arg("--init"),
+        // without the cluster's secrets, or beside other members, `--init` would bootstrap another cluster
+        Some(first) if first == host && has_secrets && !topology.masters.iter().any(is_member) => command.arg("--init"),
         _ => command.args(
             topology
                 .masters

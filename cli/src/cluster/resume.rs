@@ -103,7 +103,7 @@ impl ClusterOverrides {
         refuse(
             requested_masters < masters,
             format!(
-                "  --masters {requested_masters}: the existing cluster has {masters}, and all are members of its Raft group"
+                "  --masters {requested_masters}: the existing cluster has {masters}; to retire one, use trierarch raft remove"
             ),
         );
         let requested_nodes = self.nodes.unwrap_or(nodes);
@@ -146,6 +146,7 @@ impl ClusterOverrides {
         Ok(Topology {
             experiments: self.experiments.unwrap_or(existing.experiments),
             server_args: self.server_args.as_ref().unwrap_or(&existing.server_args).clone(),
+            removed_masters: existing.removed_masters.clone(),
             ..topology::plan(&options, machine)?
         })
     }
@@ -231,7 +232,8 @@ mod tests {
             server_args: Some(vec!["--toleration-seconds=5".to_owned()]),
             ..ClusterOverrides::default()
         };
-        let known = chosen.new_cluster(Path::new("/data"), MACHINE).expect("possible");
+        let mut known = chosen.new_cluster(Path::new("/data"), MACHINE).expect("possible");
+        known.removed_masters.insert("m2".to_owned());
         assert_eq!(ClusterOverrides::default().resume(&known, MACHINE), Ok(known.clone()));
         // a topology from the first release does not record the host's capacity
         let first = Topology {

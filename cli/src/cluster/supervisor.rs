@@ -32,7 +32,7 @@ use super::parts::{self, NODE_RESOLV_CONF, RESOLV_CONF};
 use super::pod_shutdown::PodShutdown;
 use super::process::{ProcessId, pid_file};
 use super::topology::{API_PORT, Host, Topology};
-use super::{cgroup, loopback_proxy};
+use super::{cgroup, files, loopback_proxy};
 use crate::invocation::STORE_CORRUPT_EXIT_CODE;
 
 /// Spec: RFC 1035
@@ -62,6 +62,8 @@ pub enum SupervisorCommand {
     StartNode(String),
     /// Moves a master's directory to a backup and restarts the master with an empty one.
     ReplaceMaster(String),
+    /// Stops a master that is no longer a member, moves its directory to a backup, and does not start it again.
+    RemoveMaster(String),
     /// Reports which components are running.
     Status,
     /// Stops everything immediately.
@@ -225,7 +227,7 @@ impl Supervisor {
         for host in topology.masters.iter().chain(&topology.nodes) {
             parts::attach(&topology, &bridge, host).await?;
         }
-        for host in &topology.masters {
+        for host in topology.active_masters() {
             self.start_master(host)?;
         }
         for host in &topology.nodes {
@@ -453,6 +455,7 @@ impl Supervisor {
             SupervisorCommand::StopNode(name) => self.stop_node(name).await,
             SupervisorCommand::StartNode(name) => self.start_stopped_node(name),
             SupervisorCommand::ReplaceMaster(name) => self.replace_master(name).await,
+            SupervisorCommand::RemoveMaster(name) => self.remove_master(name).await,
             SupervisorCommand::Status
             | SupervisorCommand::Down
             | SupervisorCommand::Stop(_)
@@ -522,9 +525,26 @@ impl Supervisor {
         cgroup::remove(&self.topology.node_cgroup(&host), STOP_TIMEOUT).await
     }
 
-    /// Stops a master and moves its directory to a backup. The master is restarted as after any exit, and joins as a
-    /// new member.
+    /// Restarts a master with an empty directory, so that it joins as a new member.
     async fn replace_master(&mut self, name: &str) -> anyhow::Result<()> {
+        self.retire_master(name, "replaced").await?;
+        if self.topology.removed_masters.remove(name) {
+            // Any other master is restarted as after every exit.
+            self.restart_later(name.to_owned(), RESTART_DELAY);
+            files::save_topology(&self.topology)?;
+        }
+        Ok(())
+    }
+
+    async fn remove_master(&mut self, name: &str) -> anyhow::Result<()> {
+        // This is saved first, because a master without a directory would join again.
+        self.topology.removed_masters.insert(name.to_owned());
+        files::save_topology(&self.topology)?;
+        self.retire_master(name, "removed").await
+    }
+
+    /// Stops a master, and renames its directory to `NAME.REASON-TIME`.
+    async fn retire_master(&mut self, name: &str, reason: &str) -> anyhow::Result<()> {
         let host = self
             .topology
             .masters
@@ -535,7 +555,7 @@ impl Supervisor {
             process.terminate(STOP_TIMEOUT).await;
         }
         let directory = self.topology.master_dir(host);
-        let aside = directory.with_file_name(format!("{name}.replaced-{}", jiff::Timestamp::now().as_second()));
+        let aside = directory.with_file_name(format!("{name}.{reason}-{}", jiff::Timestamp::now().as_second()));
         match std::fs::rename(&directory, &aside) {
             Ok(()) => tracing::warn!(part = name, aside = %aside.display(), "Moved a master's directory to a backup"),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
@@ -556,7 +576,10 @@ impl Supervisor {
     fn handle_exit(&mut self, part: String, how: &str) {
         self.running.remove(&part);
         let _removed = std::fs::remove_file(pid_file(&self.topology.run_dir(), &part));
-        if self.topology.masters.iter().any(|host| host.name == part) {
+        if self.topology.removed_masters.contains(&part) {
+            self.damaged.remove(&part);
+            tracing::info!(part, "Stopped a removed master");
+        } else if self.topology.masters.iter().any(|host| host.name == part) {
             let early_exits = self.starts.get_mut(&part).map_or(0, |(started, soon_ended)| {
                 *soon_ended = if started.elapsed() < STABLE_UPTIME {
                     soon_ended.saturating_add(1)
@@ -588,7 +611,7 @@ impl Supervisor {
     }
 
     fn restart(&mut self, part: &str) {
-        let Some(host) = self.topology.masters.iter().find(|host| host.name == part).cloned() else {
+        let Some(host) = self.topology.active_masters().find(|host| host.name == part).cloned() else {
             return;
         };
         if self.running.contains_key(part) {

@@ -44,7 +44,11 @@ pub async fn take_down(topology: &Topology, options: RemoveOptions) -> anyhow::R
         .filter(|(_, wanted)| *wanted)
         .map(|(name, _)| name);
     // The cluster's description is removed last, so that the next `down` can finish an interrupted one.
-    for name in ["builds"].into_iter().chain(optional_entries).chain(CLUSTER_ENTRIES) {
+    for name in ["builds", super::disaster::STAGING_DIR]
+        .into_iter()
+        .chain(optional_entries)
+        .chain(CLUSTER_ENTRIES)
+    {
         let path = topology.data_dir.join(name);
         if name == "nodes" && kept_volumes::are_kept(&topology.data_dir) {
             remove_all_but_volumes(&path)

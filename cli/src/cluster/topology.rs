@@ -1,6 +1,7 @@
 //! The plan of a local cluster, which `up` computes before it changes anything: names, addresses, ports and resource
 //! shares.
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
@@ -65,6 +66,9 @@ pub struct Topology {
     /// The loopback port that is forwarded to the masters.
     pub port: u16,
     pub masters: Vec<Host>,
+    /// The names of the masters that were removed from the Raft group. They are not started.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub removed_masters: BTreeSet<String>,
     pub nodes: Vec<Host>,
     /// CPU of each node in millicores.
     pub node_cpu_millis: u64,
@@ -183,6 +187,7 @@ pub fn plan(options: &ClusterOptions, machine: Machine) -> Result<Topology, Plan
         gateway: Ipv4Addr::new(a, b, c, 1),
         port: options.port,
         masters: (1..=options.masters).map(|index| host('m', 10, index)).collect(),
+        removed_masters: BTreeSet::new(),
         nodes: (1..=options.nodes).map(|index| host('n', 20, index)).collect(),
         node_cpu_millis: options
             .node_cpu_millis
@@ -198,10 +203,16 @@ pub fn plan(options: &ClusterOptions, machine: Machine) -> Result<Topology, Plan
 }
 
 impl Topology {
-    /// Returns the API URL of every master, as `https://ADDRESS:6443`.
-    pub fn servers(&self) -> Vec<String> {
+    /// Returns the masters that have not been removed.
+    pub fn active_masters(&self) -> impl Iterator<Item = &Host> {
         self.masters
             .iter()
+            .filter(|host| !self.removed_masters.contains(&host.name))
+    }
+
+    /// Returns the API URL of every active master, as `https://ADDRESS:6443`.
+    pub fn servers(&self) -> Vec<String> {
+        self.active_masters()
             .map(|host| format!("https://{}:{API_PORT}", host.address))
             .collect()
     }

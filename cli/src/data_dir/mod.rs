@@ -32,7 +32,13 @@ const DATA_SUBDIRS: [&str; 8] = [
 /// The subdirectories that store containers and unpacked images.
 const CONTAINER_DIRS: [&str; 4] = ["images", "nodes", "local", "builds"];
 /// The prefixes of other names that Trierarch creates: backups, kept volumes and leftovers of killed commands.
-const OWN_PREFIXES: [&str; 4] = ["aside-", "kubeconfig.", kept_volumes::VOLUMES_FILE, probe::PREFIX];
+const OWN_PREFIXES: [&str; 5] = [
+    "aside-",
+    crate::cluster::disaster::STAGING_DIR,
+    "kubeconfig.",
+    kept_volumes::VOLUMES_FILE,
+    probe::PREFIX,
+];
 
 /// Creates the data directory, or restricts the permissions of an existing one and of anything that an earlier version
 /// left accessible in it. If the directory also holds other programs' data, it stays accessible and only Trierarch's

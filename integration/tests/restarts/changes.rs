@@ -81,18 +81,55 @@ pub(crate) fn damaged_master(data_dir: &Path) -> Result<()> {
         .flatten()
         .any(|entry| entry.file_name().to_string_lossy().starts_with("m2.replaced-"));
     ensure!(old_directory_kept, "the directory of the replaced master was not kept");
+
+    // The supervisor learns of the first removal from the command, and of the second at the next start.
+    succeed(&mut cluster.trierarch(&["raft", "remove", "m1"]))?;
+    let id = cluster.raft_status()?["m3"]["node_id"].clone();
+    let remove = format!("/raft/v1/remove?id={id}");
+    succeed(&mut cluster.trierarch(&["kubectl", "create", "--raw", &remove, "-f", "/dev/null"]))?;
+    succeed(&mut cluster.trierarch(&["stop"]))?;
+    up_again(&cluster, &[])?;
+    for master in ["m1", "m3"] {
+        ensure!(cluster.pid(master).is_err(), "the removed master {master} is running");
+        succeed(&mut cluster.trierarch(&["raft", "replace", master]))?;
+    }
+    cluster.wait_until_stable(crate::TIMEOUT)?;
+
+    succeed(&mut cluster.trierarch(&["stop"]))?;
+    ["m1", "m2"].iter().try_for_each(|master| damage(data_dir, master))?;
+    check_refusal(&cluster, "trierarch raft recover")?;
+    succeed(&mut cluster.trierarch(&["raft", "recover", "--yes"]))?;
+    up_again(&cluster, &[])?;
+    check_marker(&cluster)?;
+    cluster.wait_until_stable(crate::TIMEOUT)?;
     finish(cluster, data_dir)
+}
+
+/// Checks that `up` fails, and that its error gives `advice` and the option for an empty cluster.
+fn check_refusal(cluster: &Cluster, advice: &str) -> Result<()> {
+    let refused = fail(&mut cluster.trierarch(&["up", "--timeout", "120"]))?;
+    ensure!(
+        refused.contains(advice) && refused.contains("--empty-if-damaged"),
+        "{refused}"
+    );
+    Ok(())
 }
 
 pub(crate) fn unusable(data_dir: &Path) -> Result<()> {
     let cluster = Cluster::up(NAME, data_dir, &[&UP_OPTIONS[..], &["--masters", "1"]].concat())?;
     create_marker(&cluster)?;
+    let (backup, token) = (data_dir.join("backup"), data_dir.join("old-token"));
+    succeed(cluster.trierarch(&["raft", "backup"]).arg(&backup))?;
+    std::fs::copy(data_dir.join("token"), &token)?;
     succeed(&mut cluster.trierarch(&["stop"]))?;
     damage(data_dir, "m1")?;
-    up_again(
-        &cluster,
-        &[&UP_OPTIONS[..10], &["--name", NAME, "--masters", "1"]].concat(),
-    )?;
+    check_refusal(&cluster, "trierarch raft restore")?;
+    let start_empty = [
+        &UP_OPTIONS[..10],
+        &["--name", NAME, "--masters", "1", "--empty-if-damaged"],
+    ]
+    .concat();
+    up_again(&cluster, &start_empty)?;
     fail(&mut cluster.kubectl_command(&["get", "configmap", "keep"]))?;
     let count_quarantined = |relative_path: &str| -> Result<usize> {
         let entries = std::fs::read_dir(data_dir)?.flatten();
@@ -106,17 +143,27 @@ pub(crate) fn unusable(data_dir: &Path) -> Result<()> {
         count_quarantined("masters/m1/store/log/entries")? == 1,
         "the data of the old cluster was not kept"
     );
+
+    // The node has joined the empty cluster, which has other CAs than the backup.
+    succeed(&mut cluster.trierarch(&["stop"]))?;
+    succeed(
+        cluster
+            .trierarch(&["raft", "restore", "--token-file"])
+            .args([&token, &backup]),
+    )?;
+    std::fs::write(data_dir.join("masters/m1/member.json"), "")?;
+    up_again(&cluster, &[])?;
+    check_marker(&cluster)?;
+
     succeed(&mut cluster.trierarch(&["stop"]))?;
     for description in ["cluster.json", "masters/cluster.json"] {
         std::fs::write(data_dir.join(description), "{\"name\": ")?;
     }
-    up_again(
-        &cluster,
-        &[&UP_OPTIONS[..10], &["--name", NAME, "--masters", "1"]].concat(),
-    )?;
+    check_refusal(&cluster, "delete cluster.json")?;
+    up_again(&cluster, &start_empty)?;
     ensure!(
-        count_quarantined("masters/m1/store/log/entries")? == 2,
-        "the data of the second old cluster was not kept"
+        count_quarantined("masters/m1/store/log/entries")? == 3,
+        "the data of the last old cluster was not kept"
     );
     finish(cluster, data_dir)
 }

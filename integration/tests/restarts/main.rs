@@ -18,6 +18,7 @@ mod machine;
 mod older;
 mod pods;
 mod power;
+mod restore;
 mod rotation;
 mod shutdown;
 
@@ -103,10 +104,13 @@ fn main() -> ExitCode {
         .step("changed_options_are_applied_or_refused", |()| {
             changes::options(&fresh_data_dir("options")?)
         })
-        .step("a_damaged_master_is_replaced", |()| {
+        .step("damaged_and_removed_masters_are_replaced", |()| {
             changes::damaged_master(&fresh_data_dir("damaged")?)
         })
-        .step("unusable_data_is_quarantined", |()| {
+        .step("backups_are_restored_across_rotations", |()| {
+            restore::across_rotations(&fresh_data_dir("restore")?)
+        })
+        .step("unusable_data_is_quarantined_only_on_request", |()| {
             changes::unusable(&fresh_data_dir("unusable")?)
         })
         .step("the_data_directory_of_the_first_version_is_resumed", |()| {

@@ -15,7 +15,7 @@ use crate::{NAME, TIMEOUT, UP_OPTIONS, finish, kill_everything, up_again};
 const PROGRAM: &str =
     "trap 'echo ended >>/data/notes; exit 0' TERM; echo began >>/data/notes; while :; do /bin/busybox sleep 0.1; done";
 
-fn build(cluster: &Cluster) -> Result<()> {
+pub(crate) fn build(cluster: &Cluster) -> Result<()> {
     let folder = tempfile::tempdir()?;
     std::fs::copy("/bin/busybox", folder.path().join("busybox"))?;
     std::fs::write(

@@ -1,11 +1,11 @@
 //! `trierarch down`: stops a cluster and removes it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::cluster::sudo_user::SudoUser;
 use crate::cluster::teardown::{RemoveOptions, remove, remove_directory, take_down};
 use crate::cluster::topology::Topology;
-use crate::cluster::{kept_volumes, lock};
+use crate::cluster::{aside, kept_volumes, lock};
 
 /// Arguments of `down`.
 #[derive(clap::Args, Debug)]
@@ -47,6 +47,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         }
         crate::data_dir::release(&data_dir)?;
         println!("No cluster is up in {}.", data_dir.display());
+        print_aside(&data_dir);
         return Ok(());
     };
     if !nix::unistd::geteuid().is_root() {
@@ -80,7 +81,17 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         topology.name,
         removal_summary(&topology, args.images, kept_volume_count)
     );
+    print_aside(&data_dir);
     Ok(())
+}
+
+fn print_aside(data_dir: &Path) {
+    for directory in aside::list(data_dir) {
+        println!(
+            "{} still holds data and keys that were moved aside; delete it when you no longer need them.",
+            directory.display()
+        );
+    }
 }
 
 /// Returns a summary of what was removed and what was kept.

@@ -15,7 +15,7 @@ use trierarch_controlplane::rotation::plan::{Pending, Status, Step, names};
 
 use crate::cluster::files;
 use crate::cluster::sudo_user::SudoUser;
-use crate::cluster::topology::{API_PORT, Topology};
+use crate::cluster::topology::Topology;
 use crate::machine::Instance;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
@@ -106,11 +106,7 @@ impl Local {
         let identity = ClientIdentity::from_pem(&admin.certificate_pem, &admin.key_pem)?;
         Ok(Client::new(Config {
             servers: servers.unwrap_or_else(|| match self {
-                Self::Cluster(topology) => topology
-                    .masters
-                    .iter()
-                    .map(|host| format!("https://{}:{API_PORT}", host.address))
-                    .collect(),
+                Self::Cluster(topology) => topology.servers(),
                 Self::Master(master) => master.servers.clone(),
             }),
             tls: Arc::new(tls::config(&bundle.trusted_pem(), Some(identity))?),

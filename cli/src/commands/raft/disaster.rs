@@ -1,7 +1,8 @@
-//! `trierarch raft restore` and `trierarch raft recover`. Both work offline, on the data directory of one master.
+//! `trierarch raft restore` and `trierarch raft recover`. Both work offline, on a stopped local cluster or on the
+//! data directory of one master.
 
 use std::io::{IsTerminal as _, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 use trierarch_controlplane::disaster;
@@ -9,11 +10,20 @@ use trierarch_raft::recover::Survivor;
 use trierarch_raft::restore::REVISIONS_SKIPPED;
 
 use super::progress::Progress;
+use crate::cluster::data_dir_option;
+use crate::cluster::disaster::StoppedCluster;
+use crate::commands::machine::agent::token;
+use crate::machine::backups::{describe_credentials, describe_encrypted, identity};
 
 /// Arguments of `raft restore`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
-Example:
+A local cluster keeps its nodes and images, and its old masters are moved to aside-TIME in the data directory:
+  trierarch stop
+  trierarch raft restore /backup/today
+  trierarch up
+
+A cluster on several machines:
   trierarch raft restore /backup/today --data-dir /var/lib/trierarch/server --token-file token
   trierarch server --data-dir /var/lib/trierarch/server --advertise 10.0.0.1
 
@@ -21,13 +31,14 @@ Stop all masters of the old cluster first. Other masters join the new cluster as
 pub struct RestoreArgs {
     /// Path of the backup file
     pub file: PathBuf,
-    /// Data directory of the new master, as passed to trierarch server --data-dir; it must not already contain a master
+    /// Data directory of the local cluster, or an empty one for a new master, as passed to trierarch server --data-dir
+    /// [default: that of the local cluster]
     #[arg(long)]
-    pub data_dir: PathBuf,
+    pub data_dir: Option<PathBuf>,
     /// Server join token of the cluster that the backup was taken from
     #[arg(long, env = "TRIERARCH_TOKEN", hide_env_values = true)]
     pub token: Option<String>,
-    /// File that contains the server join token
+    /// File that contains the server join token [default in a local cluster: the file token in its data directory]
     #[arg(long)]
     pub token_file: Option<PathBuf>,
     /// Generate new CAs and keys, for when the token is lost. Every kubeconfig, agent and pod then needs new
@@ -40,56 +51,116 @@ pub struct RestoreArgs {
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Use this only if quorum is permanently lost. The given master continues as a single-member cluster with the data it has, and
-removes the other members. If a majority is running or can be restarted, use trierarch raft replace instead.")]
+removes the other members. If a majority is running or can be restarted, use trierarch raft replace instead.
+
+In a stopped local cluster, the intact master with the newest log continues. The others are moved to aside-TIME in the data directory, and
+join again at the next trierarch up.")]
 pub struct RecoverArgs {
-    /// Data directory of the surviving master, as passed to trierarch server --data-dir; the master must be stopped
+    /// Data directory of the local cluster, or of the surviving master as passed to trierarch server --data-dir; it must
+    /// be stopped [default: that of the local cluster]
     #[arg(long)]
-    pub data_dir: PathBuf,
+    pub data_dir: Option<PathBuf>,
     /// Do not prompt for confirmation
     #[arg(long)]
     pub yes: bool,
 }
 
-/// Restores a backup into the data directory of a new master.
+/// Returns the directory to work on, and its local cluster if it has one. Only a local cluster is found in `default`.
+fn target<'a>(given: Option<&'a Path>, default: &'a Path) -> anyhow::Result<(&'a Path, Option<StoppedCluster>)> {
+    let directory = given.unwrap_or(default);
+    let cluster = StoppedCluster::find(directory)?;
+    if given.is_none() && cluster.is_none() {
+        bail!(
+            "no local cluster found in {}: pass the data directory of a master with --data-dir. To restore a local cluster \
+             that no longer exists, first create one with trierarch up, and stop it",
+            directory.display()
+        );
+    }
+    Ok((directory, cluster))
+}
+
+/// Restores a backup into a local cluster, or into the data directory of a new master.
 ///
 /// # Errors
-/// Fails if the backup is unusable or the directory already contains a master.
-pub fn restore(args: &RestoreArgs) -> anyhow::Result<()> {
-    let token = if args.new_identity {
-        None
-    } else {
-        crate::commands::machine::agent::token(args.token.as_deref(), args.token_file.as_deref())?
+/// Fails if the backup is unusable, the local cluster is running, or the directory already contains a master.
+pub fn restore(args: &RestoreArgs, default_dir: &Path) -> anyhow::Result<()> {
+    let (data_dir, cluster) = target(args.data_dir.as_deref(), default_dir)?;
+    let own_token_file = cluster.as_ref().map(|_| data_dir.join("token"));
+    let token = match args.new_identity {
+        true => None,
+        false => token(
+            args.token.as_deref(),
+            args.token_file.as_deref().or(own_token_file.as_deref()),
+        )?,
     };
-    let identity = crate::machine::backups::identity(token, args.new_identity)?;
+    let identity = identity(token, args.new_identity)?;
     let mut progress = Progress::new("Restoring:");
-    let restored = disaster::restore_and_report(&args.file, &args.data_dir, &identity, &mut |done, total| {
-        progress.show(done, Some(total))
-    })?;
+    let mut show = |done, total| progress.show(done, Some(total));
+    let (restored, next_steps) = match &cluster {
+        Some(cluster) => {
+            let (restored, old) = cluster.restore(&args.file, &identity, &mut show)?;
+            (restored, local_next_steps(cluster, &old))
+        }
+        None => (
+            disaster::restore_and_report(&args.file, data_dir, &identity, &mut show)?,
+            format!(
+                "Start the master with\n  trierarch server --data-dir {} --service\nwhich prints the path of the kubeconfig. \
+                 Then run trierarch join-token to see how to join the other machines.\n{}",
+                data_dir.display(),
+                describe_credentials(&identity)
+            ),
+        ),
+    };
     drop(progress);
     let header = &restored.header;
     println!(
-        "Restored revision {} of {} into {}; the next revision is {}.\nStart the master with\n  trierarch server --data-dir {} --service\nwhich prints the path of the kubeconfig. Then run trierarch join-token to see how to join the other machines.",
+        "Restored revision {} of {} into {}; the next revision is {}.\n{next_steps}",
         header.revision,
         jiff::Timestamp::from_millisecond(header.time_unix_ms)?,
-        args.data_dir.display(),
+        data_dir.display(),
         header.revision + REVISIONS_SKIPPED + 1,
-        args.data_dir.display()
     );
-    print!("{}", crate::machine::backups::describe_encrypted(&restored));
+    print!("{}", describe_encrypted(&restored));
     Ok(())
+}
+
+fn local_next_steps(cluster: &StoppedCluster, old_masters: &Path) -> String {
+    let moved = match old_masters.exists() {
+        true => format!("The replaced masters were moved to {}. ", old_masters.display()),
+        false => String::new(),
+    };
+    let option = data_dir_option(&cluster.topology.data_dir);
+    format!("{moved}Start the cluster with\n  trierarch up{option}")
 }
 
 /// Turns a surviving master into a single-member cluster.
 ///
 /// # Errors
-/// Fails if the directory contains no master, the master is still running, or the user does not confirm.
-pub fn recover(args: &RecoverArgs) -> anyhow::Result<()> {
-    let survivor = disaster::inspect(&args.data_dir)?;
+/// Fails if the directory contains no intact master, the master is still running, or the user does not confirm.
+pub fn recover(args: &RecoverArgs, default_dir: &Path) -> anyhow::Result<()> {
+    let (data_dir, cluster) = target(args.data_dir.as_deref(), default_dir)?;
+    let local = match cluster {
+        Some(cluster) => Some(cluster.best_survivor().map(|host| (cluster, host))?),
+        None => StoppedCluster::find_by_master(data_dir)?,
+    };
+    let master_dir = match &local {
+        Some((cluster, host)) => cluster.topology.master_dir(host),
+        None => data_dir.to_owned(),
+    };
+    let survivor = disaster::inspect(&master_dir)?;
     println!("{}", consequences(&survivor)?);
     if !args.yes && !confirm()? {
         bail!("aborted: nothing was changed");
     }
-    disaster::recover(&args.data_dir)?;
+    if let Some((cluster, host)) = &local {
+        let next_steps = local_next_steps(cluster, &cluster.recover(host)?);
+        println!(
+            "Master {} is now the only member of its cluster. {next_steps}",
+            host.name
+        );
+        return Ok(());
+    }
+    disaster::recover(&master_dir)?;
     println!(
         "Member {} is now the only member of its cluster. Start it with trierarch server, join new masters with empty data directories,\n\
          and never start the old masters again.",

@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::cluster::masters::ClusterMasters;
 use crate::cluster::supervisor::{self, SupervisorCommand};
+use crate::cluster::topology::{API_PORT, Topology};
 
 /// Transfers leadership to the master `to`, or to the most up-to-date one.
 ///
@@ -59,17 +60,41 @@ pub async fn campaign(cluster: &ClusterMasters, name: &str) -> anyhow::Result<()
     Ok(())
 }
 
-/// Removes a member from the cluster.
+/// Removes a member from the cluster. In a local cluster, also stops its master.
 ///
 /// # Errors
 /// Fails if the remaining members would not have a quorum.
 pub async fn remove(cluster: &ClusterMasters, name: &str) -> anyhow::Result<()> {
-    let id = cluster.member_id(name).await?;
+    let group = cluster.group_status().await?;
+    let id = cluster.member_id_in(&group, name)?;
     cluster.post(&format!("/raft/v1/remove?id={id}")).await?;
-    println!(
-        "Member {id} was removed. Do not restart it with its old data directory; to rejoin as a new member it needs an empty one."
-    );
+    // An earlier member of a master that has joined again has the same address.
+    let is_its_master = |name: &&String| cluster.member_id_in(&group, name).is_ok_and(|only| only == id);
+    let master = cluster.masters.iter().map(|master| &master.name).find(is_its_master);
+    match cluster.topology.as_ref().zip(master) {
+        Some((topology, name)) => {
+            println!("Member {id} was removed.");
+            println!("{}", stop_removed(topology, name).await?);
+        }
+        None => println!(
+            "Member {id} was removed. Do not restart it with its old data directory; to rejoin as a new member it needs an empty one."
+        ),
+    }
     Ok(())
+}
+
+/// Makes the supervisor stop a removed master permanently, and returns a message for the user.
+///
+/// # Errors
+/// Fails if the supervisor cannot do that. The next `up` then tries again.
+pub async fn stop_removed(topology: &Topology, name: &str) -> anyhow::Result<String> {
+    supervisor::send_command(topology, &SupervisorCommand::RemoveMaster(name.to_owned()))
+        .await
+        .with_context(|| format!("cannot stop the removed master {name}; run trierarch stop and trierarch up"))?;
+    Ok(format!(
+        "Master {name} is no longer a member, and stays stopped. To bring it back, run: trierarch raft{} replace {name}",
+        crate::cluster::data_dir_option(&topology.data_dir)
+    ))
 }
 
 /// Removes a member, moves its data directory aside, and waits until the master has rejoined as a voter with a new
@@ -79,12 +104,16 @@ pub async fn remove(cluster: &ClusterMasters, name: &str) -> anyhow::Result<()> 
 /// Fails without changing anything if the remaining members would not have a quorum. Also fails if the master does not
 /// rejoin in time.
 pub async fn replace(cluster: &ClusterMasters, name: &str, timeout_seconds: u64) -> anyhow::Result<()> {
-    let master = cluster.master(name)?;
     let Some(topology) = &cluster.topology else {
         bail!(
             "this machine does not run the masters. Remove the dead one with\n  trierarch raft remove {name}\nand start another, \
              with an empty --data-dir:\n  trierarch server --join https://... --token-file ..."
         );
+    };
+    let address = match topology.masters.iter().find(|host| host.name == name) {
+        // This includes a removed master.
+        Some(host) => format!("{}:{API_PORT}", host.address),
+        None => cluster.master(name)?.address.clone(),
     };
     let others = cluster.masters.iter().filter(|other| other.name != name).count();
     if others == 0 {
@@ -109,7 +138,7 @@ pub async fn replace(cluster: &ClusterMasters, name: &str, timeout_seconds: u64)
             let group = cluster.group_status().await.unwrap_or_default();
             let members = group["members"].as_array().into_iter().flatten();
             let mut voters_at_address =
-                members.filter(|member| member["api_address"] == master.address.as_str() && member["role"] == "Voter");
+                members.filter(|member| member["api_address"] == address.as_str() && member["role"] == "Voter");
             if let Some(id) = voters_at_address.find_map(|member| member["id"].as_u64().filter(|id| *id != removed_id))
             {
                 return id;

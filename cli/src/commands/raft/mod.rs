@@ -86,7 +86,7 @@ pub enum Action {
     Lab(lab::Action),
     /// Back up the complete state of the running cluster to one file
     Backup(backup::Args),
-    /// Restore a backup into the data directory of a new cluster's first master
+    /// Restore a backup into a stopped local cluster, or into the data directory of a new cluster's first master
     Restore(disaster::RestoreArgs),
     /// Force a single-member cluster from a surviving master after quorum is permanently lost
     Recover(disaster::RecoverArgs),
@@ -102,8 +102,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     // These subcommands do not need a running cluster.
     match &args.action {
         Action::Lab(action) => return lab::run(action),
-        Action::Restore(args) => return disaster::restore(args),
-        Action::Recover(args) => return disaster::recover(args),
+        Action::Restore(args) => return disaster::restore(args, &data_dir),
+        Action::Recover(args) => return disaster::recover(args, &data_dir),
         Action::Backup(backup::Args {
             action: Some(backup::Action::Verify { file }),
             ..

@@ -1,5 +1,6 @@
 //! `trierarch up`: starts a new cluster on this host, or resumes the existing one.
 
+mod damage;
 mod ready;
 mod server_args;
 
@@ -8,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, bail};
-use ready::{QuorumLost, StartTime};
+use damage::Damage;
+use ready::StartTime;
 
 use crate::cluster::experiment::{is_experiment, remove_experiment};
-use crate::cluster::files::{self, SecretsLost};
 use crate::cluster::lock::DataDirLock;
 use crate::cluster::process::{ProcessId, pid_file};
 use crate::cluster::resume::{ClusterOverrides, differences};
@@ -19,7 +20,7 @@ use crate::cluster::sudo_user::SudoUser;
 use crate::cluster::supervisor::{self, CONTAINER_GRACE_PERIOD, SupervisorCommand};
 use crate::cluster::teardown::RemoveOptions;
 use crate::cluster::topology::{Machine, Topology};
-use crate::cluster::{aside, kept_volumes, lock, stop};
+use crate::cluster::{aside, data_dir_option, files, kept_volumes, lock, stop};
 use crate::machine::address_range::RangeOption;
 use crate::machine::api_address::ApiAddressOption;
 use crate::quantity;
@@ -71,6 +72,10 @@ pub struct Args {
     pub range: RangeOption,
     #[command(flatten)]
     pub api: ApiAddressOption,
+    /// If the existing cluster is too damaged to resume, move it to aside-TIME in the data directory and start an empty
+    /// cluster
+    #[arg(long)]
+    pub empty_if_damaged: bool,
     /// Stay in the foreground until the cluster stops, and stop it on SIGTERM; for use with a service manager
     #[arg(long)]
     pub foreground: bool,
@@ -121,7 +126,10 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     crate::invocation::block_on_runtime(&runtime, async {
         let mut dir_lock = lock::acquire(&data_dir)?;
         let topology = match start.attempt(&data_dir, &mut dir_lock).await {
-            Err(error) if error.is::<QuorumLost>() || error.is::<SecretsLost>() => {
+            Err(error) if damage::is_damage(&error) => {
+                if !args.empty_if_damaged {
+                    return Err(damage::explain(&data_dir, &error));
+                }
                 quarantine_cluster(&data_dir, &error)?;
                 start.attempt(&data_dir, &mut dir_lock).await
             }
@@ -174,7 +182,7 @@ fn quarantine_cluster(data_dir: &Path, error: &anyhow::Error) -> anyhow::Result<
     let backup_dir = aside::move_to_backup(data_dir, now).with_context(|| format!("{error:#}"))?;
     eprintln!("The cluster in {} cannot be resumed: {error:#}", data_dir.display());
     eprintln!(
-        "Its data was moved to {}. Starting a new, empty cluster; use trierarch raft restore to restore a backup.",
+        "Its data was moved to {}. Starting a new, empty cluster.",
         backup_dir.display()
     );
     Ok(())
@@ -209,6 +217,8 @@ impl Start {
                 .for_each(|line| eprintln!("  {line}"));
             // Clean up what a killed supervisor or a power failure left on the host.
             stop::stop(resumed, &SupervisorCommand::Down).await?;
+            crate::data_dir::prepare(data_dir)?;
+            damage::check_masters(resumed)?;
         }
         crate::cluster::check::check(&topology)?;
         if let Some(check) = super::health::memory_controller() {
@@ -231,7 +241,10 @@ impl Start {
             outcome = ready::wait(&topology, self.began, self.time_limit) => outcome,
             () = crate::invocation::interrupted() => Err(crate::invocation::Exit { code: 130, text: "interrupted".to_owned() }.into()),
         };
-        let Err(error) = outcome else { return Ok(topology) };
+        let error = match outcome {
+            Ok(ready) => return Ok(ready),
+            Err(error) => error,
+        };
         let cleanup_result = if is_new {
             eprintln!("Removing the partially started cluster ...");
             crate::cluster::teardown::take_down(
@@ -268,16 +281,9 @@ fn has_members(data_dir: &Path) -> bool {
         .any(|master| trierarch_controlplane::join::membership_path(&master.path()).exists())
 }
 
-/// Loads the directory's cluster, and fails if it is running. An unreadable cluster is moved aside, and the leftovers
-/// of an experiment are removed; both return `None`.
+/// Loads the directory's cluster, and fails if it is running. The leftovers of an experiment are removed.
 async fn load_stopped_cluster(data_dir: &Path) -> anyhow::Result<Option<Topology>> {
-    let known = match crate::cluster::load(data_dir) {
-        Ok(known) => known,
-        Err(error) => {
-            quarantine_cluster(data_dir, &error)?;
-            None
-        }
-    };
+    let known = crate::cluster::load(data_dir).map_err(Damage::Description)?;
     let Some(known) = known else { return Ok(None) };
     if let Some(process) = crate::cluster::supervisor(&known) {
         let option = data_dir_option(data_dir);
@@ -295,15 +301,6 @@ async fn load_stopped_cluster(data_dir: &Path) -> anyhow::Result<Option<Topology
         return Ok(None);
     }
     Ok(Some(known))
-}
-
-/// Returns the `--data-dir` option that other commands need for this cluster, or an empty string for the default
-/// directory.
-fn data_dir_option(data_dir: &Path) -> String {
-    match data_dir == Path::new(crate::DEFAULT_DATA_DIR) {
-        true => String::new(),
-        false => format!(" --data-dir {}", data_dir.display()),
-    }
 }
 
 /// Starts the supervisor; it outlives this command.
@@ -343,8 +340,7 @@ fn kubeconfig(topology: &Topology) -> PathBuf {
 
 fn print_summary(topology: &Topology, kubeconfig: &Path, started: Instant) {
     let masters: Vec<String> = topology
-        .masters
-        .iter()
+        .active_masters()
         .map(|host| format!("{} {}", host.name, host.address))
         .collect();
     let nodes: Vec<String> = topology

@@ -8,8 +8,10 @@ use anyhow::{Context as _, bail};
 use jiff::Timestamp;
 use serde_json::Value;
 use trierarch_client::{Client, Request, kubeconfig};
+use trierarch_controlplane::join::load_membership;
 
 use super::now;
+use crate::cluster::data_dir_option;
 use crate::cluster::masters::ClusterMasters;
 use crate::cluster::supervisor::{self, SupervisorCommand};
 use crate::cluster::topology::Topology;
@@ -21,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const NOT_SUPPORTED: &str = "(os error 95)";
 /// How long to wait for an unreachable master once everything else is ready.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(20);
+/// The interval between checks for removed masters while the cluster is not ready.
+const REMOVAL_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// So many masters have a corrupt store that the rest cannot form a quorum.
 #[derive(Debug, thiserror::Error)]
@@ -89,33 +93,35 @@ impl Readiness {
         let Self { voters, nodes, .. } = self;
         format!(
             "masters: {voters} of {} in quorum, nodes: {nodes} of {} ready",
-            topology.masters.len(),
+            topology.active_masters().count(),
             topology.nodes.len()
         )
     }
 
     /// Returns `true` if everything is ready, except possibly a master that the quorum does not need.
     fn is_usable(&self, topology: &Topology) -> bool {
-        self.api_ready && self.voters >= topology.masters.len() && self.nodes >= topology.nodes.len()
+        self.api_ready && self.voters >= topology.active_masters().count() && self.nodes >= topology.nodes.len()
     }
 }
 
-/// Waits until the masters and nodes are ready. A master with a corrupt store is replaced if the others form a quorum.
+/// Waits until the masters and nodes are ready. A master with a corrupt store is replaced if the others form a quorum,
+/// and one that is no longer a member is stopped. Returns the topology without those that were stopped.
 ///
 /// # Errors
 /// Returns [`QuorumLost`] if too many stores are corrupt. Also fails if the supervisor exits, or if the cluster is not
 /// ready after `time_limit`; that error says what was missing.
-pub async fn wait(topology: &Topology, began: StartTime, time_limit: Duration) -> anyhow::Result<()> {
+pub async fn wait(topology: &Topology, began: StartTime, time_limit: Duration) -> anyhow::Result<Topology> {
+    let mut topology = topology.clone();
     let mut progress = Progress {
         line: String::new(),
         terminal: std::io::stderr().is_terminal(),
         started: began.at,
     };
     let (client, _) = kubeconfig::client(&[topology.kubeconfig()], None, "trierarch-up")?;
-    let cluster = ClusterMasters::find(&topology.data_dir).await?;
-    let process = crate::cluster::supervisor(topology).context("the supervisor exited immediately")?;
+    let mut cluster = ClusterMasters::find(&topology.data_dir).await?;
+    let process = crate::cluster::supervisor(&topology).context("the supervisor exited immediately")?;
     let mut text = "no master is reachable".to_owned();
-    let mut usable_since = None;
+    let (mut usable_since, mut removals_checked_at, mut has_served) = (None, now(), false);
     let ready = async {
         let mut ticks = tokio::time::interval(POLL_INTERVAL);
         loop {
@@ -132,13 +138,14 @@ pub async fn wait(topology: &Topology, began: StartTime, time_limit: Duration) -
                 bail!("{reason}{hint}; see {}", log.display());
             }
             let readiness = check_readiness(&client, began.time).await;
-            text = readiness.text(topology);
+            has_served |= readiness.api_ready;
+            text = readiness.text(&topology);
             progress.show(&text);
-            let damaged = supervisor::send_command(topology, &SupervisorCommand::Status)
+            let damaged = supervisor::send_command(&topology, &SupervisorCommand::Status)
                 .await
                 .map(|report| report.damaged)
                 .unwrap_or_default();
-            if !has_majority(topology.masters.len(), damaged.len()) {
+            if !has_majority(cluster.masters.len(), damaged.len()) {
                 let log = topology.data_dir.join("log").display().to_string();
                 return Err(QuorumLost {
                     masters: damaged.into_iter().collect(),
@@ -146,7 +153,15 @@ pub async fn wait(topology: &Topology, began: StartTime, time_limit: Duration) -
                 }
                 .into());
             }
-            if !readiness.is_usable(topology) {
+            if !readiness.is_usable(&topology) {
+                if now().duration_since(removals_checked_at) > REMOVAL_CHECK_INTERVAL {
+                    for name in removed_masters(&topology, &cluster).await {
+                        eprintln!("{}", members::stop_removed(&topology, &name).await?);
+                        cluster.masters.retain(|master| master.name != name);
+                        topology.removed_masters.insert(name);
+                    }
+                    removals_checked_at = now();
+                }
                 continue;
             }
             if !damaged.is_empty() {
@@ -167,15 +182,46 @@ pub async fn wait(topology: &Topology, began: StartTime, time_limit: Duration) -
     };
     let outcome = tokio::time::timeout(time_limit, ready).await;
     match outcome {
-        Ok(outcome) => outcome,
+        Ok(outcome) => outcome.map(|()| topology),
         Err(_elapsed) => {
+            let is_member = |host| matches!(load_membership(&topology.master_dir(host)), Ok(Some(_)));
+            let advice = match !has_served && topology.masters.iter().any(is_member) {
+                true => format!(
+                    "\nIf most masters have lost their data, see trierarch raft recover{}",
+                    data_dir_option(&topology.data_dir)
+                ),
+                false => String::new(),
+            };
             bail!(
-                "not ready after {} s: {text}; the logs are in {}",
+                "not ready after {} s: {text}; the logs are in {}{advice}",
                 time_limit.as_secs(),
                 topology.data_dir.join("log").display()
             )
         }
     }
+}
+
+/// Returns the masters that were removed from the Raft group without the supervisor's knowledge, such as through the API
+/// or by an earlier release.
+async fn removed_masters(topology: &Topology, cluster: &ClusterMasters) -> Vec<String> {
+    let joined = topology.active_masters().filter_map(|host| {
+        let membership = load_membership(&topology.master_dir(host)).ok()??;
+        membership.joined.then(|| (host.name.clone(), membership.id))
+    });
+    let mut joined: Vec<(String, u64)> = joined.collect();
+    let current_status = cluster.masters.iter().map(|master| {
+        Box::pin(async move {
+            // After this linearizable read, the master knows every member that had joined before.
+            let client = cluster.quick_client(master)?;
+            client.get::<Value>("/api/v1/namespaces/default").await?;
+            client.get::<trierarch_raft::Status>("/raft/v1/status").await
+        })
+    });
+    let Ok((status, _slower)) = futures::future::select_ok(current_status).await else {
+        return Vec::new();
+    };
+    joined.retain(|(_, id)| status.members.iter().all(|member| member.id != *id));
+    joined.into_iter().map(|(name, _)| name).collect()
 }
 
 /// Returns the error that a process exited with, if it is the last line of its log.
