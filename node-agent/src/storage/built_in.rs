@@ -213,7 +213,7 @@ pub(crate) async fn reconcile(context: Arc<StorageContext>) {
         local_volumes
             .iter()
             .for_each(|(volume, directory)| context.volume_usage.resize(directory, claimed_bytes(volume)));
-        orphans.check(&context, &local_volumes).await;
+        orphans.check(&context, &local_volumes, &volumes).await;
         tokio::select! {
             _ = changes.changed() => {}
             Some(()) = OptionFuture::from(orphans.due.map(tokio::time::sleep_until)) => {}

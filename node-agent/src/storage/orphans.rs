@@ -12,8 +12,9 @@ use std::{fs, io};
 use anyhow::Context as _;
 use serde_json::{Value, json};
 use tokio::time::Instant;
-use trierarch_api::json::{at, items};
+use trierarch_api::json::{at, items, str_field};
 use trierarch_api::volumes::{DIRECTORY_CREATED, DIRECTORY_STATE};
+use trierarch_client::Reflector;
 
 use super::built_in::{self, OUTLINES};
 use super::claim::validate_name;
@@ -35,14 +36,37 @@ type Orphans = BTreeMap<PathBuf, Value>;
 pub(super) struct OrphanReporter {
     /// The directories and claims of the PersistentVolumes at the last check, or `None` if a check is needed.
     checked: Option<Vec<(PathBuf, Value)>>,
-    logged: BTreeSet<PathBuf>,
+    orphans: Orphans,
+    /// The UIDs of the claims that have been warned since the last check, each with the directory.
+    warned_claims: BTreeSet<(String, PathBuf)>,
     /// When to check again even if no PersistentVolume changes.
     pub(super) due: Option<Instant>,
 }
 
 impl OrphanReporter {
+    /// Reports the orphaned directories on the Node, and on the claims in `all` that have the name of such a directory's
+    /// claim.
+    pub(super) async fn check(&mut self, context: &StorageContext, local: &LocalVolumes, all: &Reflector<Value>) {
+        self.check_directories(context, local).await;
+        if self.orphans.is_empty() {
+            return;
+        }
+        for (volume, directory) in namesakes(all.objects().values(), &self.orphans) {
+            let mut claim = claim_of(volume).clone();
+            if self
+                .warned_claims
+                .insert((at(&claim, "/uid").to_owned(), directory.clone()))
+            {
+                (claim["apiVersion"], claim["kind"]) = ("v1".into(), "PersistentVolumeClaim".into());
+                let details = describe(&context.config.node_name, directory, &self.orphans[directory]);
+                let message = format!("This claim does not have the data of an earlier claim of its name. {details}");
+                context.events.warn(claim, REASON, message);
+            }
+        }
+    }
+
     /// Looks for orphaned directories if the node's volumes have changed or a reminder is due.
-    pub(super) async fn check(&mut self, context: &StorageContext, volumes: &LocalVolumes) {
+    async fn check_directories(&mut self, context: &StorageContext, volumes: &LocalVolumes) {
         let claim_of = |(volume, directory): &(Arc<Value>, PathBuf)| (directory.clone(), claim_of(volume).clone());
         let current = Some(volumes.iter().map(claim_of).collect());
         if current == self.checked && self.due.is_none_or(|due| Instant::now() < due) {
@@ -60,20 +84,14 @@ impl OrphanReporter {
         let node = &context.config.node_name;
         for (directory, manifest) in &orphans {
             let message = describe(node, directory, manifest);
-            if !self.logged.contains(directory) {
+            if !self.orphans.contains_key(directory) {
                 tracing::warn!(details = message, "Found a volume directory without a PersistentVolume");
-            }
-            for (volume, _) in volumes
-                .iter()
-                .filter(|(volume, _)| has_same_claim_name(volume, manifest))
-            {
-                let message = format!("This claim does not have the data of an earlier claim of its name. {message}");
-                context.events.warn(volume["spec"]["claimRef"].clone(), REASON, message);
             }
             context.events.node(node, true, REASON, message);
         }
         self.due = (!orphans.is_empty()).then(|| Instant::now() + REMINDER_PERIOD);
-        self.logged = orphans.into_keys().collect();
+        self.orphans = orphans;
+        self.warned_claims.clear();
     }
 }
 
@@ -81,9 +99,23 @@ fn claim_of(volume: &Value) -> &Value {
     &volume["spec"]["claimRef"]
 }
 
-fn has_same_claim_name(volume: &Value, other: &Value) -> bool {
-    let is_equal = |field| claim_of(volume)[field].is_string() && claim_of(volume)[field] == claim_of(other)[field];
-    is_equal("namespace") && is_equal("name")
+/// Returns the namespace and name of a volume's claim. They are empty if it has none.
+fn claim_name(volume: &Value) -> [&str; 2] {
+    ["namespace", "name"].map(|field| str_field(claim_of(volume), field))
+}
+
+/// Pairs each volume that belongs to a claim with the orphaned directories of earlier claims of that name.
+fn namesakes<'a>(volumes: impl Iterator<Item = &'a Arc<Value>>, orphans: &'a Orphans) -> Vec<(&'a Value, &'a PathBuf)> {
+    let mut by_claim: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for (directory, manifest) in orphans {
+        by_claim.entry(claim_name(manifest)).or_default().push(directory);
+    }
+    let mut pairs = Vec::new();
+    for volume in volumes.filter(|volume| claim_of(volume)["uid"].is_string()) {
+        let directories = by_claim.get(&claim_name(volume)).into_iter().flatten();
+        pairs.extend(directories.map(|directory| (&**volume, *directory)));
+    }
+    pairs
 }
 
 /// Saves the manifests of `volumes`, and returns the other directories.
@@ -174,7 +206,7 @@ pub(super) fn remove_manifest(directory: &Path) -> io::Result<()> {
 
 fn describe(node: &str, directory: &Path, manifest: &Value) -> String {
     let path = directory.display();
-    let [namespace, name] = ["/spec/claimRef/namespace", "/spec/claimRef/name"].map(|field| at(manifest, field));
+    let [namespace, name] = claim_name(manifest);
     if name.is_empty() {
         return format!(
             "The directory {path} on node {node} has no PersistentVolume, and its claim is unknown. Copy the data into a \
@@ -214,9 +246,8 @@ mod tests {
         assert!(orphans.keys().eq(&[path("pvc-old"), path("pvc-unrecorded")]));
 
         let (recorded, unrecorded) = (&orphans[&path("pvc-old")], &orphans[&path("pvc-unrecorded")]);
-        assert!(has_same_claim_name(&new, recorded));
-        assert!(!has_same_claim_name(&volume("pvc-other", "logs"), recorded));
-        assert!(!has_same_claim_name(&json!({}), unrecorded));
+        let volumes = [volume("pvc-other", "logs"), Arc::clone(&new), Arc::new(json!({}))];
+        assert_eq!(namesakes(volumes.iter(), &orphans), [(&*new, &path("pvc-old"))]);
         let message = describe("n1", &path("pvc-old"), recorded);
         assert!(
             message.contains("shop/data") && message.contains("/.pvc-old.json"),

@@ -1,6 +1,6 @@
 //! The partial objects ("outlines") that a node receives when it lists or watches with `outline=true`. They cover
 //! objects that do not belong to the node, and contain only the fields needed for network policies, Ingresses and the
-//! removal of the node's volumes.
+//! node's volume directories.
 
 use serde_json::{Value, json};
 use trierarch_api::json::{has, items};
@@ -47,6 +47,11 @@ pub(crate) fn outline_of(object: &Value, node: &str) -> Value {
         Some("PersistentVolume") if volumes::built_in_node(object) == Some(node) => {
             let state = &object["metadata"]["annotations"][volumes::DIRECTORY_STATE];
             json!({"metadata": {"annotations": {volumes::DIRECTORY_STATE: state}}, "spec": spec, "status": status})
+        }
+        // A node warns a claim if it still has the data of an earlier claim of that name.
+        Some("PersistentVolume") if volumes::built_in_node(object).is_some() && has(spec, "claimRef") => {
+            let [namespace, name, uid] = ["namespace", "name", "uid"].map(|field| &spec["claimRef"][field]);
+            json!({"spec": {"claimRef": {"namespace": namespace, "name": name, "uid": uid}}})
         }
         _ => json!({}),
     };
@@ -98,5 +103,13 @@ mod tests {
             let object = json!({"kind": kind, "metadata": {"annotations": {"a": "secret"}}, "spec": {"containers": [{"args": ["secret"]}]}});
             assert!(!outline_of(&object, "n1").to_string().contains("secret"), "{kind}");
         }
+    }
+
+    #[test]
+    fn a_volume_on_another_node_shows_only_its_claim() {
+        let claim = json!({"namespace": "shop", "name": "data", "uid": "1"});
+        let source = json!({"driver": volumes::BUILT_IN, "volumeAttributes": {"node": "n2"}});
+        let volume = json!({"kind": "PersistentVolume", "spec": {"claimRef": claim, "csi": source}});
+        assert_eq!(outline_of(&volume, "n1")["spec"], json!({"claimRef": claim}));
     }
 }
