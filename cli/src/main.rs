@@ -184,6 +184,8 @@ enum CliCommand {
     #[command(hide = true)]
     NodeIngress { directory: std::path::PathBuf },
     #[command(hide = true)]
+    NodeDns { directory: std::path::PathBuf },
+    #[command(hide = true)]
     NodeFence { directory: std::path::PathBuf },
     #[command(hide = true)]
     NodeResetTimer { directory: std::path::PathBuf },
@@ -364,6 +366,7 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::NodeInit(args) => commands::internal::node_init::run(&args),
         CliCommand::NodeShutdown(args) => commands::internal::node_shutdown::run(&args),
         CliCommand::NodeIngress { directory } => Ok(trierarch_ingress::run(&directory, || println!())?),
+        CliCommand::NodeDns { directory } => Ok(trierarch_agent::network::dns::run(&directory)?),
         CliCommand::NodeFence { directory } => Ok(trierarch_agent::fence::Fence(directory).watch()?),
         CliCommand::NodeResetTimer { directory } => Ok(trierarch_agent::fence::Fence(directory).run_reset_timer()?),
     }

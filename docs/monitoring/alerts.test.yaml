@@ -1,4 +1,4 @@
-# Run with `promtool test rules`. In each test, the store is healthy for 20 minutes and then has the fault.
+# Run with `promtool test rules`. In each test, the cluster is healthy for 20 minutes and then has the fault.
 rule_files: [alerts.yaml]
 tests:
 - interval: 1m
@@ -136,3 +136,33 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical}
       exp_annotations: {summary: "Prometheus cannot scrape any master."}
+- interval: 1m
+  input_series:
+  - {series: 'trierarch_node_problem{node="n1",condition="Ready",reason="StaleView"}', values: 0x20 1x40}
+  alert_rule_test:
+  - {alertname: TrierarchNodeStaleView, eval_time: 20m, exp_alerts: []}
+  - alertname: TrierarchNodeStaleView
+    eval_time: 40m
+    exp_alerts:
+    - exp_labels: {severity: critical, node: n1, condition: Ready, reason: StaleView}
+      exp_annotations: {summary: "n1 reaches a master, but does not receive changes."}
+- interval: 1m
+  input_series:
+  - {series: 'trierarch_node_problem{node="n1",condition="NetworkUnavailable",reason="PolicyRulesFailed"}', values: 0x20 1x40}
+  alert_rule_test:
+  - {alertname: TrierarchNodeNetworkUnavailable, eval_time: 20m, exp_alerts: []}
+  - alertname: TrierarchNodeNetworkUnavailable
+    eval_time: 40m
+    exp_alerts:
+    - exp_labels: {severity: critical, node: n1, condition: NetworkUnavailable, reason: PolicyRulesFailed}
+      exp_annotations: {summary: "n1 cannot set up its network: PolicyRulesFailed."}
+- interval: 1m
+  input_series:
+  - {series: 'trierarch_node_problem{node="n1",condition="Degraded",reason="ProxyFailed"}', values: 0x20 1x40}
+  alert_rule_test:
+  - {alertname: TrierarchNodeDegraded, eval_time: 20m, exp_alerts: []}
+  - alertname: TrierarchNodeDegraded
+    eval_time: 40m
+    exp_alerts:
+    - exp_labels: {severity: warning, node: n1, condition: Degraded, reason: ProxyFailed}
+      exp_annotations: {summary: "n1 is degraded: ProxyFailed."}

@@ -1,4 +1,4 @@
-# Prometheus alert rules for Trierarch's Raft store. docs/manual/monitoring.md says what to do about each alert.
+# Prometheus alert rules for the Raft store and the nodes. docs/manual/monitoring.md says what to do about each alert.
 groups:
 - name: trierarch-raft
   rules:
@@ -80,3 +80,23 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "Prometheus cannot scrape any master."
+- name: trierarch-nodes
+  rules:
+  - alert: TrierarchNodeStaleView
+    expr: trierarch_node_problem{condition="Ready"} == 1
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.node }} reaches a master, but does not receive changes."
+  - alert: TrierarchNodeNetworkUnavailable
+    expr: trierarch_node_problem{condition="NetworkUnavailable"} == 1
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.node }} cannot set up its network: {{ $labels.reason }}."
+  - alert: TrierarchNodeDegraded
+    expr: trierarch_node_problem{condition="Degraded"} == 1
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: "{{ $labels.node }} is degraded: {{ $labels.reason }}."

@@ -43,6 +43,7 @@ pub struct NodeContext {
     pub node_resolver: Arc<trierarch_network::resolv::ResolvFile>,
     pub(crate) devices: Arc<crate::devices::Devices>,
     pub(crate) pings: crate::node::pings::Pings,
+    pub(crate) problems: crate::node::problems::Problems,
     pub(crate) floating: watch::Sender<crate::network::floating::Rules>,
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 
-use actix::Actor;
+use actix::{Actor, Recipient};
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use nix::mount::{MsFlags, mount};
@@ -12,7 +12,7 @@ use nix::sys::stat::{Mode, umask};
 use tokio::sync::watch;
 use trierarch_client::Reflector;
 use trierarch_network::resolv::ResolvFile;
-use trierarch_network::{PodNetwork, PodNetworkConfig, PodNetworkError};
+use trierarch_network::{PodNetwork, ServiceSnapshot};
 use trierarch_runtime::{Runtime, RuntimeConfig, RuntimeEvent};
 
 use crate::config::AgentConfig;
@@ -27,9 +27,10 @@ use crate::kubelet::effects::{resource_watch, sweep};
 use crate::kubelet::messages::SandboxChanged;
 use crate::kubelet::{static_pods, volumes};
 use crate::network::service_rules::sync_service_rules;
-use crate::network::{policy, services, trim};
+use crate::network::{dns, pod_network, policy, trim};
 use crate::node::lease::LeaseThread;
 use crate::node::pings::Pings;
+use crate::node::problems::{Problems, staleness};
 use crate::node::{masters, name, status};
 use crate::pod::watched::Watched;
 use crate::task;
@@ -150,6 +151,7 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
                 node_resolver: Arc::new(ResolvFile::new(&config.resolv_conf)),
                 devices: crate::devices::Devices::open(&config.data_dir, &machine.boot_id),
                 pings: Pings::default(),
+                problems: Problems::default(),
                 floating: watch::Sender::default(),
             },
             pod_operations_max(),
@@ -157,9 +159,20 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
 
         let pods = static_pods::start(Arc::clone(&context), pods).await;
         let listener = crate::streaming::server::bind(&config).await?;
+        let dns_zone = watch::Sender::default();
         let tasks = vec![
             Task::spawn(crate::kubelet::pods_cgroup::enforce(Arc::clone(&context.node), machine)),
-            Task::spawn(run_node(Arc::clone(&context), network_up)),
+            Task::spawn(dns::serve(
+                Arc::clone(&context.node),
+                pods.clone(),
+                dns_zone.subscribe(),
+            )),
+            Task::spawn(run_node(Arc::clone(&context), network_up, dns_zone)),
+            Task::spawn(staleness::follow(
+                config.client.clone(),
+                config.node_name.clone(),
+                context.problems.clone(),
+            )),
             Task::spawn(crate::streaming::server::serve(
                 Arc::clone(&context.storage),
                 pods.clone(),
@@ -246,6 +259,10 @@ fn start_kubelet(context: Arc<Context>, pods: Reflector<Pod>) -> KubeletThread {
             // Subscribe before reading any state, so that no container exit is missed.
             let events = context.runtime.events();
             let kubelet = Kubelet::new(Arc::clone(&context), pods.clone()).start();
+            let _disconnections = Task::spawn(report_disconnected_sandboxes(
+                Arc::clone(&context),
+                kubelet.clone().recipient(),
+            ));
             let _watch = Task::spawn(resource_watch::watch(context, pods, kubelet.clone().recipient()));
             std::thread::spawn(move || {
                 while let Ok(event) = events.recv() {
@@ -279,7 +296,11 @@ fn start_kubelet(context: Arc<Context>, pods: Reflector<Pod>) -> KubeletThread {
 }
 
 /// Registers the node, maintains its Lease and status, and sets up the pod network once the node has a pod CIDR.
-async fn run_node(context: Arc<Context>, network_up: watch::Sender<Option<Arc<PodNetwork>>>) {
+async fn run_node(
+    context: Arc<Context>,
+    network_up: watch::Sender<Option<Arc<PodNetwork>>>,
+    dns_zone: watch::Sender<Arc<ServiceSnapshot>>,
+) {
     let config = context.config.clone();
     status::register(&config).await;
     context
@@ -290,79 +311,30 @@ async fn run_node(context: Arc<Context>, network_up: watch::Sender<Option<Arc<Po
         |error| tracing::error!(node = config.node_name, %error, "Could not start the Lease renewal thread"),
     );
     let status = Task::spawn(status::sync_status(Arc::clone(&context.node)));
-    let nodes = &context.nodes;
-    let rules = Task::spawn(sync_service_rules(Arc::clone(&context.node), rules_applied_sender));
-    let mut changes = nodes.changes();
-    let mut network: Option<Arc<PodNetwork>> = None;
-    let mut applied_peers = Some(Vec::new());
-    let mut route_check = tokio::time::interval(std::time::Duration::from_secs(10));
-    route_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-    let mut retry = tokio::time::interval(std::time::Duration::from_secs(2));
-    retry.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        context.pings.set_cluster_size(nodes.objects().len());
-        if network.is_none()
-            && let Some(own_node) = nodes.get("", &config.node_name)
-            && let Some(pod_cidr) = own_node
-                .spec
-                .as_ref()
-                .and_then(|s| s.pod_cidr.as_ref())
-                .and_then(|c| c.parse().ok())
-        {
-            match open_network(&context, pod_cidr).await {
-                Ok(opened) => {
-                    network_up.send_replace(Some(Arc::clone(&opened)));
-                    network = Some(opened);
-                }
-                Err(error) => tracing::error!(node = config.node_name, %error, "Could not bring the pod network up"),
-            }
-        }
-        let peers = services::peers(&nodes.objects(), &config.node_name);
-        if let Some(network) = &network
-            && Some(&peers) != applied_peers.as_ref()
-        {
-            match network.set_peers(&peers).await {
-                Ok(()) => applied_peers = Some(peers),
-                Err(error) => tracing::warn!(%error, "Could not set the routes to other nodes"),
-            }
-        }
-        tokio::select! {
-            changed = changes.changed() => if changed.is_err() { break },
-            // Retry after a failure.
-            _ = retry.tick(), if network.is_none() || Some(services::peers(&nodes.objects(), &config.node_name)) != applied_peers => {}
-            // A link loses its routes when it goes down, for example while the host is suspended.
-            _ = route_check.tick(), if applied_peers.as_ref().is_some_and(|peers| !peers.is_empty()) => {
-                applied_peers.take_if(|_| network.as_ref().is_some_and(|network| network.may_have_lost_routes()));
-            }
-        }
-    }
+    let rules = Task::spawn(sync_service_rules(
+        Arc::clone(&context.node),
+        rules_applied_sender,
+        dns_zone,
+    ));
+    pod_network::maintain(&context.node, network_up).await;
     drop((lease, status, rules));
 }
 
-async fn open_network(
-    context: &Context,
-    pod_cidr: trierarch_network::Cidr,
-) -> Result<Arc<PodNetwork>, PodNetworkError> {
-    let config = &context.config;
-    let network = PodNetwork::open(PodNetworkConfig {
-        node_ip: config.node_ip,
-        pod_cidr,
-        cluster_cidr: config.cluster_cidr,
-        mtu: None,
-        always_tunnel: false,
-        state_dir: config.data_dir.join("network"),
-    })
-    .await?;
-    let wanted: BTreeSet<String> = context
-        .runtime
-        .list_sandboxes()
-        .into_iter()
-        .filter(|s| s.netns_path.is_some())
-        .map(|s| s.id)
-        .collect();
-    let lost = network.reconcile(&wanted).await?;
-    for id in lost {
-        tracing::warn!(sandbox = id, "A pod started by an earlier agent has lost its network");
+/// Tells the kubelet about the sandboxes that the pod network has disconnected, so that it replaces them.
+async fn report_disconnected_sandboxes(context: Arc<Context>, kubelet: Recipient<SandboxChanged>) {
+    let mut networks = context.network.clone();
+    loop {
+        let network = networks.borrow_and_update().clone();
+        for sandbox in context.runtime.list_sandboxes() {
+            if network
+                .as_ref()
+                .is_some_and(|network| network.is_disconnected(&sandbox.id))
+            {
+                let _has_stopped = kubelet.send(SandboxChanged { sandbox_id: sandbox.id }).await;
+            }
+        }
+        if networks.changed().await.is_err() {
+            return;
+        }
     }
-    Ok(Arc::new(network))
 }

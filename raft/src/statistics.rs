@@ -1,6 +1,6 @@
 //! The measurements that a member offers for monitoring.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 /// The inclusive upper bounds by which [`Durations`] are counted.
@@ -36,6 +36,9 @@ pub struct Durations {
 pub(crate) struct DurationRecorder {
     counts: [AtomicU64; BOUNDS_SECONDS.len() + 1],
     sum_micros: AtomicU64,
+    /// The last durations, each at the position of its number modulo the length.
+    recent_micros: [AtomicU64; 3],
+    next_recent: AtomicUsize,
 }
 
 impl DurationRecorder {
@@ -44,6 +47,13 @@ impl DurationRecorder {
         self.counts[BOUNDS_SECONDS.partition_point(|bound| *bound < seconds)].fetch_add(1, Ordering::Relaxed);
         let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX);
         self.sum_micros.fetch_add(micros, Ordering::Relaxed);
+        let position = self.next_recent.fetch_add(1, Ordering::Relaxed) % self.recent_micros.len();
+        self.recent_micros[position].store(micros, Ordering::Relaxed);
+    }
+
+    pub(crate) fn shortest_recent(&self) -> Duration {
+        let recent = self.recent_micros.iter().map(|micros| micros.load(Ordering::Relaxed));
+        Duration::from_micros(recent.min().unwrap_or_default())
     }
 
     pub(crate) fn count(&self) -> u64 {
@@ -55,5 +65,20 @@ impl DurationRecorder {
             counts: self.counts.iter().map(|count| count.load(Ordering::Relaxed)).collect(),
             sum: Duration::from_micros(self.sum_micros.load(Ordering::Relaxed)),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_three_slow_durations_in_a_row_count_as_recent() {
+        let recorder = DurationRecorder::default();
+        let shortest = [900, 800, 700, 2, 900].map(|millis| {
+            recorder.record(Duration::from_millis(millis));
+            recorder.shortest_recent().as_millis()
+        });
+        assert_eq!(shortest, [0, 0, 700, 2, 2]);
     }
 }

@@ -667,6 +667,11 @@ impl Store {
         }
     }
 
+    /// Returns the shortest of the last three syncs of the log. It is long only if the disk is persistently slow.
+    pub fn recent_log_sync(&self) -> Duration {
+        self.inner.core.syncs.shortest_recent()
+    }
+
     /// On the leader, returns the voters that recently responded to its heartbeats, including itself. On other members
     /// the set is empty, because only the leader is in contact with all members.
     pub fn responsive_voters(&self) -> std::collections::BTreeSet<NodeId> {

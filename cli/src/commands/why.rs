@@ -27,7 +27,7 @@ Examples:
 Exit codes:
   0  no problem was found
   1  a problem was found
-  2  the diagnosis was not possible
+  2  the diagnosis was not possible, or a request for it failed
   3  the named object has no problem, but is not ready yet")]
 pub struct Args {
     /// Object to explain, as KIND/NAME or KIND NAME [default: everything in the namespace]
@@ -65,6 +65,7 @@ async fn explain(args: &Args) -> anyhow::Result<i32> {
     Ok(match scope {
         _ if !report.findings.is_empty() => FINDINGS_EXIT_CODE,
         Scope::Object(_) if !report.progress.is_empty() => IN_PROGRESS_EXIT_CODE,
+        _ if snapshot.has_failed_reads() => ERROR_EXIT_CODE.into(),
         _ => 0,
     })
 }

@@ -31,7 +31,7 @@ use trierarch_network::Cidr;
 use crate::cluster::admin_config;
 use crate::cluster::process::ProcessId;
 
-const RECORD_FILE: &str = "machine.json";
+pub const RECORD_FILE: &str = "machine.json";
 const PID_FILE: &str = "machine.pid";
 const KUBECONFIG: &str = "kubeconfig";
 const USER_AGENT: &str = "trierarch-machine";

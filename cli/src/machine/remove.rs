@@ -71,6 +71,7 @@ pub fn wipe(instance: &Instance) -> anyhow::Result<()> {
         trierarch_agent::fence::Fence::of(directory)
             .shut_down()
             .context("cannot stop the failover watchdog")?;
+        trierarch_agent::network::dns::stop(directory);
         cgroup::remove_parent_if_unused();
         trierarch_network::remove::node(instance.networks.pod_cidr, instance.networks.dns_address())
             .context("cannot remove the node's network")?;

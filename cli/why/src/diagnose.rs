@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use jiff::Timestamp;
 
 use crate::checks::traffic::{ingress, service};
-use crate::checks::{self, autoscaler, budget, finalizers, masters, pod};
+use crate::checks::{self, autoscaler, budget, finalizers, masters, node, pod};
 use crate::finding::{Cause, Finding, Fix, ObjectRef, Report, Scope};
 use crate::snapshot::item::Item;
 use crate::snapshot::{Query, Snapshot, kinds};
@@ -136,6 +136,9 @@ fn check_all<'a>(view: &View<'a>, items: &[&'a Item]) -> Vec<Finding> {
                 .map(|finding| locate(view, finding, &group)),
         );
     }
+    for (finding, pods) in node::check_running_pods(view, items) {
+        findings.push(locate(view, finding, &pods));
+    }
     for item in items {
         findings.extend(
             checks::check(view, item)
@@ -185,7 +188,7 @@ fn merge(findings: Vec<Finding>) -> Vec<Finding> {
     let mut merged = BTreeMap::new();
     for mut finding in findings {
         let affected = std::mem::take(&mut finding.affected);
-        let key = (finding.cause, finding.object.clone(), finding.summary.clone());
+        let key = (finding.cause.rank(), finding.object.clone(), finding.summary.clone());
         merged.entry(key).or_insert(finding).affected.extend(affected);
     }
     merged.into_values().map(tidy).collect()

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use serde::ser::SerializeStruct as _;
 use serde::{Serialize, Serializer};
 
 /// Identifies an object.
@@ -23,7 +24,7 @@ pub enum Scope {
 }
 
 /// Everything that a diagnosis found.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     pub findings: Vec<Finding>,
     /// What is not ready yet but shows no sign of failure, such as a pod that is starting.
@@ -63,7 +64,7 @@ pub struct Fix {
 }
 
 /// The type of a root cause. The names are part of the JSON output, so they must not change. Reports list causes in
-/// this order.
+/// this order, but those of masters and nodes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
 pub enum Cause {
@@ -135,6 +136,12 @@ pub enum Cause {
     AutoscalerFailing,
     /// The object in question does not exist.
     NotFound,
+    // Causes are only appended, because their numbers are visible to other crates.
+    MasterNotServing,
+    NodeStale,
+    NodeNetworkUnavailable,
+    NodeDegraded,
+    PolicyNotEnforced,
 }
 
 impl ObjectRef {
@@ -144,6 +151,19 @@ impl ObjectRef {
             kind: kind.to_owned(),
             namespace: (!namespace.is_empty()).then(|| namespace.to_owned()),
             name: name.to_owned(),
+        }
+    }
+}
+
+impl Cause {
+    /// Returns the key by which reports are sorted.
+    pub(crate) fn rank(self) -> (Self, Self) {
+        match self {
+            Self::MasterNotServing => (Self::MasterDown, self),
+            Self::NodeStale | Self::NodeNetworkUnavailable | Self::NodeDegraded | Self::PolicyNotEnforced => {
+                (Self::NodeNotReady, self)
+            }
+            _ => (self, self),
         }
     }
 }
@@ -232,6 +252,21 @@ impl fmt::Display for ObjectRef {
 impl fmt::Display for Cause {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Debug::fmt(self, formatter)
+    }
+}
+
+/// Adds `"incomplete": true` if something was not checked, so that an empty list of findings is not taken for success.
+impl Serialize for Report {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let is_incomplete = !self.unchecked.is_empty();
+        let mut report = serializer.serialize_struct("Report", 3 + usize::from(is_incomplete))?;
+        report.serialize_field("findings", &self.findings)?;
+        report.serialize_field("progress", &self.progress)?;
+        report.serialize_field("unchecked", &self.unchecked)?;
+        if is_incomplete {
+            report.serialize_field("incomplete", &true)?;
+        }
+        report.end()
     }
 }
 

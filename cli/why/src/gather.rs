@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
+use serde_json::Value;
 use trierarch_api::Reason;
 use trierarch_client::{Client, Request};
 
+use crate::checks::masters;
 use crate::finding::Scope;
 use crate::snapshot::{Failure, Query, Response, Snapshot, kinds};
-use crate::{clock, diagnose, text};
+use crate::{clock, diagnose, readiness, text};
 
 /// The length of the longest chain of queries in which each depends on the response to the previous one.
 pub(crate) const ROUNDS_MAX: usize = 10;
@@ -46,7 +48,7 @@ pub async fn gather(client: &Client, scope: &Scope) -> Result<Snapshot, Error> {
 
 async fn read(client: &Client, scope: &Scope) -> Result<Snapshot, Error> {
     let (kind, namespace) = subject(scope)?;
-    let mut snapshot = check_quorum(client, &kinds::path(kind, namespace)).await?;
+    let (mut snapshot, client) = choose_master(client, &kinds::path(kind, namespace)).await?;
     for _ in 0..ROUNDS_MAX {
         let queries = next_queries(&snapshot, scope, clock::now());
         if queries.is_empty() {
@@ -54,7 +56,7 @@ async fn read(client: &Client, scope: &Scope) -> Result<Snapshot, Error> {
         }
         let requests: Vec<_> = queries
             .into_iter()
-            .map(|query| fetch(client, query, snapshot.is_stale))
+            .map(|query| fetch(&client, query, snapshot.is_stale))
             .collect();
         let responses: Vec<_> = futures::stream::iter(requests)
             .buffer_unordered(CONCURRENT_REQUESTS)
@@ -107,38 +109,87 @@ fn subject(scope: &Scope) -> Result<(&'static str, &str), Error> {
     }
 }
 
-/// Tries a linearizable read, which reveals a lost quorum also to a user who may not read the store's status.
-async fn check_quorum(client: &Client, list: &str) -> Result<Snapshot, Error> {
-    let first_item = |options: &str| Request {
-        accept: Some(METADATA_ONLY.to_owned()),
-        timeout: Some(DETAIL_TIMEOUT),
-        ..Request::get(format!("{list}?limit=1{options}"))
+/// Returns an empty snapshot, and the client from which to fill it. If the kubeconfig's master cannot serve current
+/// data, that is a client of another master or, as a last resort, the same one with its outdated copy.
+async fn choose_master(client: &Client, list: &str) -> Result<(Snapshot, Client), Error> {
+    let Err(error) = read_first_item(client, list, "").await else {
+        return Ok((Snapshot::default(), client.clone()));
     };
-    let error = match client.request(first_item("")).await {
-        Err(error) if error.reason() != Some(Reason::Forbidden) => error,
-        _ => return Ok(Snapshot::default()),
-    };
+    let server = client.current_server();
+    if let Some(other) = serving_master(client, list).await {
+        let snapshot = Snapshot {
+            bypassed: Some((server, error.to_string())),
+            ..Snapshot::default()
+        };
+        return Ok((snapshot, other));
+    }
     let no_quorum = error
         .to_string()
         .split_once("no quorum: ")
         .map(|(_, reason)| reason.to_owned());
     if no_quorum.is_none() {
-        client
-            .request(first_item("&resourceVersion=0"))
+        read_first_item(client, list, "&resourceVersion=0")
             .await
             .map_err(Error::Connect)?;
     }
-    Ok(Snapshot {
+    let snapshot = Snapshot {
         no_quorum,
         is_stale: true,
         ..Snapshot::default()
-    })
+    };
+    Ok((snapshot, client.clone()))
+}
+
+/// Without options this is a linearizable read, which reveals a lost quorum also to a user who may not read the store's
+/// status.
+async fn read_first_item(client: &Client, list: &str, options: &str) -> Result<(), trierarch_client::Error> {
+    let request = Request {
+        accept: Some(METADATA_ONLY.to_owned()),
+        timeout: Some(DETAIL_TIMEOUT),
+        ..Request::get(format!("{list}?limit=1{options}"))
+    };
+    match client.request(request).await {
+        Err(error) if error.reason() != Some(Reason::Forbidden) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Returns a client of a master that serves current data, among the members that the client's master knows.
+async fn serving_master(client: &Client, list: &str) -> Option<Client> {
+    let status = client
+        .request(request(&Query::Json(masters::STATUS.to_owned()), false))
+        .await
+        .ok()?;
+    let status: Value = serde_json::from_slice(&status.body).ok()?;
+    let mut attempts = futures::stream::FuturesUnordered::new();
+    for (member, address) in masters::members(&status) {
+        if member["id"] == status["node_id"] {
+            continue;
+        }
+        let other = readiness::client_of(client, address).ok()?;
+        attempts.push(async move { read_first_item(&other, list, "").await.ok().map(|()| other) });
+    }
+    while let Some(found) = attempts.next().await {
+        if found.is_some() {
+            return found;
+        }
+    }
+    None
 }
 
 fn fetch(client: &Client, query: Query, is_stale: bool) -> BoxFuture<'_, (Query, Result<Response, Failure>)> {
     Box::pin(async move {
-        let response = match client.request(request(&query, is_stale)).await {
-            Ok(response) => query.decode(&response.body),
+        let response = match query {
+            Query::Readiness(master) => readiness::probe(client, master)
+                .await
+                .map(|reason| Ok(Response::Json(reason.into()))),
+            _ => client
+                .request(request(&query, is_stale))
+                .await
+                .map(|response| query.decode(&response.body)),
+        };
+        let response = match response {
+            Ok(decoded) => decoded,
             Err(error) if error.is_not_found() => Err(Failure::NotFound),
             Err(error) if error.reason() == Some(Reason::Forbidden) => Err(Failure::Forbidden),
             Err(trierarch_client::Error::Transport { .. }) => Err(Failure::Other("no response".to_owned())),

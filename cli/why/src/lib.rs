@@ -12,6 +12,7 @@ mod diagnose;
 mod finding;
 mod fixes;
 mod gather;
+mod readiness;
 mod render;
 mod snapshot;
 #[cfg(test)]
@@ -22,6 +23,7 @@ mod view;
 pub use diagnose::diagnose;
 pub use finding::{Cause, Finding, Fix, ObjectRef, Report, Scope};
 pub use gather::{Error, gather};
+pub use readiness::unready_reason;
 pub use render::{Style, render};
 pub use snapshot::kinds::supports;
 pub use snapshot::{Caller, Snapshot};

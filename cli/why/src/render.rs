@@ -60,6 +60,10 @@ fn verdict(report: &Report, scope: &Scope, style: Style) -> String {
         Scope::Namespace(name) => format!("in the namespace {name}"),
         Scope::Object(object) => format!("with {object}"),
     };
+    if !report.unchecked.is_empty() {
+        let text = format!("Could not check everything, so there may be problems {place}.");
+        return style.paint(YELLOW, &printable(&text));
+    }
     let (colour, limit) = if report.progress.is_empty() {
         (GREEN, "")
     } else {

@@ -72,12 +72,15 @@ struct NamedStatus<'a> {
     #[serde(flatten)]
     status: trierarch_raft::Status,
     name: Option<&'a str>,
+    /// The shortest of the last three syncs of the log.
+    recent_log_sync_ms: u64,
 }
 
 async fn status(api: web::Data<RaftApi>) -> HttpResponse {
     HttpResponse::Ok().json(NamedStatus {
         status: api.store.status(),
         name: api.name.as_deref(),
+        recent_log_sync_ms: api.store.recent_log_sync().as_millis().try_into().unwrap_or(u64::MAX),
     })
 }
 

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use trierarch_integration::cluster::succeed;
 
 use crate::NODES;
+use crate::node_repair::{replace, without_failed_lookups};
 use crate::scenario::{Scenario, eventually, pod};
 
 fn curl(node: &str, words: &str) -> Result<String> {
@@ -33,7 +34,7 @@ fn start_site(scenario: &Scenario<'_>) -> Result<()> {
 }
 
 /// Runs a command in the network and mount namespaces of a node.
-fn on_node(scenario: &Scenario<'_>, node: &str, words: &[&str]) -> Result<String> {
+pub(crate) fn on_node(scenario: &Scenario<'_>, node: &str, words: &[&str]) -> Result<String> {
     let agent = scenario.process(node, "agent")?.to_string();
     succeed(
         Command::new("nsenter")
@@ -173,7 +174,8 @@ pub(crate) fn a_renewal_and_an_upgrade_drop_no_request(scenario: &Scenario<'_>) 
             "-k https://process.test",
         ];
         let clients = targets.map(|target| scope.spawn(move || send_requests(target)));
-        let changed = renew(scenario).and_then(|()| upgrade(scenario));
+        let changed = renew(scenario)
+            .and_then(|()| without_failed_lookups(scenario, || replace(scenario, "node-dns", || upgrade(scenario))));
         is_done.store(true, Ordering::Relaxed);
         for client in clients {
             client.join().map_err(|_panic| anyhow!("a client panicked"))??;

@@ -16,6 +16,7 @@ mod isolation;
 mod leaks;
 mod monitoring;
 mod mounts;
+mod node_repair;
 mod noisy_neighbour;
 mod scale_to_zero;
 mod scenario;
@@ -106,6 +107,9 @@ fn main() -> Result<ExitCode> {
         static_pods::a_static_pod_follows_its_file,
         undo::a_change_is_listed_and_taken_back,
         undo::a_deleted_namespace_returns_with_its_retained_data,
+        node_repair::dns_survives_the_agent_and_its_own_process,
+        node_repair::a_node_that_cannot_enforce_a_policy_says_so,
+        node_repair::a_deleted_node_returns_and_adopts_another_range,
     ];
     for (number, (name, step)) in all.into_iter().enumerate() {
         steps.step(name, |cluster| {

@@ -70,7 +70,7 @@ fn section<'a>(list: &'a str, heading: &str) -> Vec<(&'a str, &'a str)> {
 fn store_metric_names(queries: &str) -> Vec<(&str, &str)> {
     queries
         .split(|character: char| !character.is_ascii_alphanumeric() && character != '_')
-        .filter(|word| word.starts_with("trierarch_"))
+        .filter(|word| word.starts_with("trierarch_raft_"))
         .map(|name| (name, ""))
         .collect()
 }

@@ -117,6 +117,15 @@ pub struct PodNetwork {
     node: Arc<Mutex<Node>>,
     netns: Arc<std::os::fd::OwnedFd>,
     changes: Arc<ChangeMonitor>,
+    summary: Arc<Mutex<Summary>>,
+}
+
+/// The state that can be read without waiting for a change to finish.
+struct Summary {
+    /// The pod CIDR that has been applied completely.
+    pod_cidr: Cidr,
+    /// The pods that a reconciliation left without a link, until they are attached or detached.
+    disconnected: BTreeSet<String>,
 }
 
 /// The node's network state. A mutex around it serializes changes.
@@ -132,6 +141,7 @@ struct Node {
     uplink: Option<(Cidr, Link)>,
     /// The rules that are currently loaded in the kernel.
     rules: PodRules,
+    summary: Arc<Mutex<Summary>>,
 }
 
 impl PodNetwork {
@@ -147,8 +157,10 @@ impl PodNetwork {
             let groups = [libc::RTNLGRP_LINK, libc::RTNLGRP_IPV4_IFADDR, libc::RTNLGRP_IPV4_ROUTE];
             let changes =
                 Arc::new(ChangeMonitor::subscribe(NETLINK_ROUTE, &groups).map_err(PodNetworkError::NodeLinks)?);
+            let node = Node::open(config)?;
             Ok(PodNetwork {
-                node: Arc::new(Mutex::new(Node::open(config)?)),
+                summary: Arc::clone(&node.summary),
+                node: Arc::new(Mutex::new(node)),
                 netns,
                 changes,
             })
@@ -213,6 +225,25 @@ impl PodNetwork {
     pub async fn reconcile(&self, wanted: &BTreeSet<String>) -> Result<Vec<String>, PodNetworkError> {
         let wanted = wanted.clone();
         self.with_node_blocking(move |node| node.reconcile(&wanted)).await
+    }
+
+    /// Returns the range from which pods get their addresses.
+    pub fn pod_cidr(&self) -> Cidr {
+        self.summary.lock().pod_cidr
+    }
+
+    /// Changes the range from which pods get their addresses, and disconnects the pods outside it. Call
+    /// [`PodNetwork::set_peers`] afterwards.
+    ///
+    /// # Errors
+    /// Returns an error if a kernel operation fails or the state cannot be saved. The call can be repeated.
+    pub async fn set_pod_cidr(&self, pod_cidr: Cidr) -> Result<(), PodNetworkError> {
+        self.with_node_blocking(move |node| node.set_pod_cidr(pod_cidr)).await
+    }
+
+    /// Returns whether [`PodNetwork::reconcile`] or [`PodNetwork::set_pod_cidr`] left the pod without a network.
+    pub fn is_disconnected(&self, id: &str) -> bool {
+        self.summary.lock().disconnected.contains(id)
     }
 
     /// Replaces the routes to other nodes' pod CIDRs with the routes for `peers`.
@@ -284,7 +315,7 @@ impl Node {
         }
         let mut links = Links::current().map_err(PodNetworkError::NodeLinks)?;
         let uplink = find_uplink(&mut links, config.node_ip).map_err(PodNetworkError::NodeLinks)?;
-        let record = Record::open(&config.state_dir.join("addresses.json"), config.pod_cidr);
+        let record = open_record(&config);
         let host_ports = read_host_ports(&host_ports_path(&config));
         let rules = PodRules {
             pod_cidr: config.pod_cidr,
@@ -294,6 +325,10 @@ impl Node {
             host_ports: BTreeMap::new(),
         };
         let mut node = Node {
+            summary: Arc::new(Mutex::new(Summary {
+                pod_cidr: config.pod_cidr,
+                disconnected: BTreeSet::new(),
+            })),
             config,
             links,
             record,
@@ -343,6 +378,7 @@ impl Node {
             self.save_host_ports()?;
             self.update_rules()?;
         }
+        self.summary.lock().disconnected.remove(&pod.id);
         Ok(PodAddress { id: pod.id.clone(), ip })
     }
 
@@ -445,6 +481,7 @@ impl Node {
 
     /// Frees the host ports and the address of a pod without a link.
     fn release(&mut self, id: &str) -> Result<(), PodNetworkError> {
+        self.summary.lock().disconnected.remove(id);
         let had_host_ports = self.host_ports.remove(id).is_some();
         // Update the rules first and on every attempt. Otherwise a full disk could leave a port that forwards to the
         // next owner of the address.
@@ -459,11 +496,35 @@ impl Node {
         Ok(())
     }
 
+    fn set_pod_cidr(&mut self, pod_cidr: Cidr) -> Result<(), PodNetworkError> {
+        self.config.pod_cidr = pod_cidr;
+        self.record = open_record(&self.config);
+        let links = self.observed_state().map_err(PodNetworkError::NodeLinks)?.links;
+        self.reconcile(&links.into_keys().collect())?;
+        self.summary.lock().pod_cidr = pod_cidr;
+        Ok(())
+    }
+
+    /// Removes the address that the tunnel had under an earlier pod CIDR.
+    fn remove_former_tunnel_address(&mut self) -> Result<(), NetlinkError> {
+        let Some(tunnel) = self.links.find(TUNNEL)? else {
+            return Ok(());
+        };
+        for (link, address) in self.links.addresses()? {
+            if link == tunnel.index && address.address() != plan::tunnel_address(self.config.pod_cidr) {
+                self.links.delete_address(link, address)?;
+            }
+        }
+        Ok(())
+    }
+
     fn reconcile(&mut self, wanted: &BTreeSet<String>) -> Result<Vec<String>, PodNetworkError> {
+        self.remove_former_tunnel_address()
+            .map_err(PodNetworkError::NodeLinks)?;
         self.restore_pod_routes().map_err(PodNetworkError::NodeLinks)?;
         let observed = self.observed_state().map_err(PodNetworkError::NodeLinks)?;
         let mut missing = Vec::new();
-        for repair in plan::repairs(&observed, wanted) {
+        for repair in plan::repairs(&observed, wanted, self.config.pod_cidr) {
             match repair {
                 Repair::DeleteLink { index } => self.links.delete(index).map_err(PodNetworkError::NodeLinks)?,
                 Repair::Release { id } => {
@@ -476,7 +537,10 @@ impl Node {
                         .adopt(&id, ip)
                         .map_err(|source| PodNetworkError::Address { id, source })?;
                 }
-                Repair::Attach { id } => missing.push(id),
+                Repair::Attach { id } => {
+                    self.summary.lock().disconnected.insert(id.clone());
+                    missing.push(id);
+                }
             }
         }
         let ports = self.host_ports.len();
@@ -697,11 +761,13 @@ impl Node {
         }
     }
 
-    /// Updates the table in one transaction. A change of host ports, which are rare, replaces it.
+    /// Updates the table in one transaction. The rare changes of host ports or the pod CIDR replace it.
     fn update_rules(&mut self) -> Result<(), PodNetworkError> {
         let wanted = self.wanted_rules();
         if wanted != self.rules {
-            if wanted.host_ports != self.rules.host_ports || nft::load(&wanted.node_changes(&self.rules)).is_err() {
+            let needs_replacement =
+                wanted.host_ports != self.rules.host_ports || wanted.pod_cidr != self.rules.pod_cidr;
+            if needs_replacement || nft::load(&wanted.node_changes(&self.rules)).is_err() {
                 nft::load(&wanted.text()).map_err(PodNetworkError::Rules)?;
             }
             self.rules = wanted;
@@ -723,6 +789,10 @@ impl Node {
             });
         written.map_err(|source| PodNetworkError::HostPorts { path, source })
     }
+}
+
+fn open_record(config: &PodNetworkConfig) -> Record {
+    Record::open(&config.state_dir.join("addresses.json"), config.pod_cidr)
 }
 
 fn host_ports_path(config: &PodNetworkConfig) -> PathBuf {

@@ -21,7 +21,7 @@ pub(crate) struct ObservedState {
 /// A step of a reconciliation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Repair {
-    /// Deletes the link of a pod that is no longer wanted.
+    /// Deletes the link of a pod that is no longer wanted, or whose address is not the node's to use.
     DeleteLink { index: u32 },
     /// Frees the address of a pod that is no longer wanted.
     Release { id: String },
@@ -31,8 +31,8 @@ pub(crate) enum Repair {
     Attach { id: String },
 }
 
-/// Returns the ordered steps that lead from the observed state to the `wanted` pods.
-pub(crate) fn repairs(observed: &ObservedState, wanted: &BTreeSet<String>) -> Vec<Repair> {
+/// Returns the ordered steps that lead from the observed state to the `wanted` pods, with addresses in `block`.
+pub(crate) fn repairs(observed: &ObservedState, wanted: &BTreeSet<String>, block: Cidr) -> Vec<Repair> {
     let mut repairs = Vec::new();
     repairs.extend(
         observed
@@ -55,6 +55,13 @@ pub(crate) fn repairs(observed: &ObservedState, wanted: &BTreeSet<String>) -> Ve
             .and_then(|index| observed.routed.get(index))
             .copied();
         match (routed, observed.owners.get(id).copied()) {
+            // The address may now belong to a pod of another node, and policies would mistake one for the other.
+            (Some(ip), _) if !block.contains(ip) => repairs.extend([
+                Repair::Attach { id: id.clone() },
+                Repair::DeleteLink {
+                    index: observed.links[id],
+                },
+            ]),
             (Some(ip), owned) if owned != Some(ip) => repairs.push(Repair::Adopt { id: id.clone(), ip }),
             (Some(_), _) => {}
             (None, _) => repairs.push(Repair::Attach { id: id.clone() }),
@@ -193,7 +200,7 @@ mod tests {
             },
             Repair::Attach { id: "new".into() },
         ];
-        assert_eq!(repairs(&present, &wanted), expected);
+        assert_eq!(repairs(&present, &wanted, "10.244.1.0/24".parse().unwrap()), expected);
     }
 
     #[test]
@@ -229,5 +236,18 @@ mod tests {
         );
         assert_eq!(a.len(), 15);
         assert_ne!(a, b);
+    }
+
+    #[test]
+    fn a_pod_with_an_address_of_another_range_is_disconnected() {
+        let present = ObservedState {
+            links: [("old".to_owned(), 5)].into(),
+            routed: [(5, Ipv4Addr::new(10, 244, 1, 5))].into(),
+            owners: BTreeMap::new(),
+        };
+        assert_eq!(
+            repairs(&present, &["old".to_owned()].into(), "10.244.2.0/24".parse().unwrap()),
+            [Repair::Attach { id: "old".into() }, Repair::DeleteLink { index: 5 }]
+        );
     }
 }

@@ -8,7 +8,7 @@ use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;
 
 use trierarch_network::policy::{Direction, Port, Table};
-use trierarch_network::{Bridge, HostPort, PodAttachment, PodNetwork, Protocol, ingress_peer, netns};
+use trierarch_network::{Bridge, HostPort, Peer, PodAttachment, PodNetwork, Protocol, ingress_peer, netns};
 use world::{BRIDGE, OUTSIDE, Space, World, attach};
 
 #[test]
@@ -260,4 +260,31 @@ fn a_node_detects_every_change_that_removes_its_routes() {
     check(&["route", "delete", "10.244.2.0/24"]);
     check(&["-4", "address", "flush", "eth0"]);
     check(&["link", "set", "eth0", "down"]);
+}
+
+#[test]
+fn nodes_that_swap_their_ranges_disconnect_old_pods_and_route_new_ones() {
+    for has_tunnel in [true, false] {
+        let world = World::with_tunnel(has_tunnel);
+        let (old, _) = world.one.pod("old");
+        let ranges = [&world.two, &world.one].map(|node| node.pods.pod_cidr());
+        for (node, other, own) in [(&world.one, &world.two, 0), (&world.two, &world.one, 1)] {
+            node.space.block_on(node.pods.set_pod_cidr(ranges[own])).unwrap();
+            let peer = Peer {
+                node_ip: other.ip,
+                pod_cidr: ranges[1 - own],
+            };
+            node.space.block_on(node.pods.set_peers(&[peer])).unwrap();
+        }
+        assert!(world.one.pods.is_disconnected("old") && !old.look("ip", &["link"]).contains("eth0"));
+        let ((a, a_ip), (b, b_ip)) = (world.one.pod("a"), world.two.pod("b"));
+        assert!(ranges[0].contains(a_ip) && ranges[1].contains(b_ip));
+        b.serve("b", 8080);
+        world.outside.serve("outside", 8080);
+        assert_eq!(a.tcp(b_ip, 8080), format!("b {a_ip}"));
+        assert!(world.one.space.tcp(b_ip, 8080).starts_with("b "));
+        assert_eq!(a.tcp(OUTSIDE, 8080), format!("outside {}", world.one.ip));
+        world.one.space.block_on(world.one.pods.detach("old")).unwrap();
+        assert!(!world.one.pods.is_disconnected("old"));
+    }
 }

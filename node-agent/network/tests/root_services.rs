@@ -349,6 +349,14 @@ fn connections_outlive_the_agent_and_a_lost_table() {
             .replaced
     );
     assert_eq!(a.tcp(VIRTUAL, 80), format!("b {a_ip}"));
+
+    // The loss is also found if no Service changes.
+    let space = &world.one.space;
+    assert!(!space.run(|| restarted.detect_loss()));
+    space.look("nft", &["flush", "ruleset"]);
+    assert!(space.run(|| restarted.detect_loss()));
+    assert!(space.block_on(restarted.update(Default::default())).unwrap().replaced);
+    assert_eq!(a.tcp(VIRTUAL, 80), format!("b {a_ip}"));
 }
 
 #[test]

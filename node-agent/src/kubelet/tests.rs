@@ -126,6 +126,7 @@ pub(crate) fn context(config: AgentConfig) -> Arc<Context> {
             devices: Default::default(),
             floating: Default::default(),
             pings: Default::default(),
+            problems: Default::default(),
             config,
         },
         2,

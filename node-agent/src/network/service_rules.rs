@@ -3,14 +3,19 @@
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::watch;
-use trierarch_network::{DnsConfig, DnsServer, ServiceRules, ServiceRulesConfig, ServiceSnapshot};
+use trierarch_network::{ServiceRules, ServiceRulesConfig, ServiceSnapshot};
 
 use crate::context::NodeContext;
 use crate::network::catalog::{self, Catalog, Coupled};
 use crate::network::scale_to_zero::{Marked, ScaleToZero};
 use crate::network::{exposure, floating, gateway, health, ingress, routing};
+use crate::node::problems::Problem;
+
+/// How often the agent checks that no other program has flushed its tables, as a reload of `nftables.service` does.
+const TABLE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What was last decided about the [coupled](catalog) Services.
 #[derive(Default)]
@@ -24,21 +29,16 @@ struct Decisions {
 
 /// Keeps the Service rules, DNS records and Ingress routes in sync with Services and their endpoints. Publishes the
 /// applied EndpointSlice revision to `applied_revision` whenever a terminating pod may be waiting for it.
-pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revision: watch::Sender<Option<u64>>) {
+pub(crate) async fn sync_service_rules(
+    context: Arc<NodeContext>,
+    applied_revision: watch::Sender<Option<u64>>,
+    dns_zone: watch::Sender<Arc<ServiceSnapshot>>,
+) {
     let (config, slices) = (&context.config, &context.slices);
     let mut health_checks = health::HealthChecks::start(Arc::clone(&context));
     context.services.ready().await;
     slices.ready().await;
     context.nodes.ready().await;
-    let (dns_sender, snapshots) = watch::channel(Arc::<ServiceSnapshot>::default());
-    let dns_config = DnsConfig {
-        domain: config.cluster_domain.clone(),
-        listen: std::net::SocketAddr::new(config.cluster_dns.into(), 53),
-        upstreams: config.dns_upstreams.clone(),
-        resolv_conf: Some(Arc::clone(&context.node_resolver)),
-        ..DnsConfig::default()
-    };
-    let mut dns = None;
     let mut ingresses = ingress::IngressSync::new(Arc::clone(&context));
     let mut scale_to_zero = ScaleToZero::start(Arc::clone(&context));
     let rules = ServiceRules::new(ServiceRulesConfig {
@@ -52,6 +52,8 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
     let shared_addresses = || gateway::shared_addresses(&context.nodes.objects(), &config.node_name);
     let (mut catalog, mut decisions) = (Catalog::default(), Decisions::default());
     let (mut zone, mut shared, mut must_decide) = (zone_of(&context), shared_addresses(), true);
+    let (mut is_first_pass, mut table_checks) = (true, tokio::time::interval(TABLE_CHECK_INTERVAL));
+    table_checks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         service_changes.mark_unchanged();
         slice_changes.mark_unchanged();
@@ -74,7 +76,9 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
                 config.service_cidr,
             )
         };
-        dns_sender.send_if_modified(|records| catalog::update_zone(records, std::mem::take(&mut delta.dns)));
+        // The first notification starts the DNS server, so it is sent even for an empty zone.
+        let is_first = std::mem::take(&mut is_first_pass);
+        dns_zone.send_if_modified(|records| catalog::update_zone(records, std::mem::take(&mut delta.dns)) || is_first);
         let mut affects_gateways = false;
         must_decide |= delta.affects_coupled || scale_to_zero.must_retry();
         if must_decide {
@@ -96,8 +100,8 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
         if must_decide || applied.is_err() {
             floating::rules_updated(&context, decisions.owners.take_if(|_| applied.is_ok()));
         }
-        if let Err(error) = &applied {
-            tracing::warn!(%error, "Could not apply the Service rules");
+        context.problems.record(Problem::ServiceRulesFailed, &applied);
+        if applied.is_err() {
             health_checks.failed();
         } else {
             health_checks.applied(decisions.checks.take());
@@ -109,13 +113,6 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
                 applied_revision.send_if_modified(|published| published.replace(version) != Some(version));
             }
         }
-        if dns.is_none() {
-            match DnsServer::start(dns_config.clone(), snapshots.clone()).await {
-                Ok(server) => dns = Some(server),
-                Err(error) => tracing::warn!(%error, "Could not start the DNS server"),
-            }
-        }
-        let failed = applied.is_err() || dns.is_none();
         must_decide = applied.is_err();
         let nodes_changed = async {
             loop {
@@ -126,14 +123,23 @@ pub(crate) async fn sync_service_rules(context: Arc<NodeContext>, applied_revisi
                 }
             }
         };
+        let table_lost = async {
+            loop {
+                table_checks.tick().await;
+                if rules.detect_loss() {
+                    break;
+                }
+            }
+        };
         tokio::select! {
+            () = table_lost => tracing::warn!("Found the nftables rules removed by another program, loading them again"),
             changed = service_changes.changed() => if changed.is_err() { return },
             changed = slice_changes.changed() => if changed.is_err() { return },
             changed = nodes_changed => if changed.is_err() { return } else { must_decide = true },
             () = ingresses.changed() => {}
             () = scale_to_zero.changed() => must_decide = true,
             // Retry after a failure.
-            () = tokio::time::sleep(std::time::Duration::from_secs(1)), if failed => {}
+            () = tokio::time::sleep(Duration::from_secs(1)), if applied.is_err() => {}
         }
     }
 }

@@ -162,6 +162,8 @@ impl Lease {
                 .store(failed && failed_before, std::sync::atomic::Ordering::Relaxed);
             match renewed {
                 Ok(lease) => cached_lease = Some(lease),
+                // The Node was deleted together with its Lease. The status task registers it again.
+                Err(error) if error.is_not_found() => tracing::debug!(%error, "Could not renew the node's lease"),
                 Err(error) => tracing::warn!(
                     node = self.name,
                     %error,

@@ -8,6 +8,7 @@ pub mod lease;
 pub(crate) mod masters;
 pub(crate) mod name;
 pub(crate) mod pings;
+pub(crate) mod problems;
 mod rejoin;
 pub mod reserves;
 pub(crate) mod runtime_handlers;

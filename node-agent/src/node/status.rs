@@ -3,21 +3,26 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use futures::future::OptionFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use trierarch_client::{Error, PatchKind};
 
 pub(crate) use super::host::read_memory_and_disk;
 pub use super::host::{Machine, ordinary_memory_bytes, pids_max, read_machine};
 use super::huge_pages;
+use super::problems::Reported;
+use super::problems::conditions::{self, Condition};
 use super::reserves::Reserves;
 use super::runtime_handlers::runtime_handlers;
 use crate::clock;
 use crate::config::AgentConfig;
 use crate::context::NodeContext;
 pub use crate::deprecated::node_status::*;
+use crate::network::pod_network;
 use crate::pod::quantity::ResourceList;
 use crate::task;
 
@@ -64,7 +69,7 @@ pub(crate) fn allocatable(config: &AgentConfig, machine: &Machine) -> ResourceLi
 /// The inputs to the Node's conditions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Health {
-    /// The pod network is up.
+    /// The pod network is up, with the node's current pod CIDR.
     pub network_ready: bool,
     /// The host is low on memory.
     pub memory_pressure: bool,
@@ -108,16 +113,25 @@ pub(crate) fn is_low_on_disk(reserves: &Reserves, machine: &Machine) -> bool {
 
 /// Returns the Node's conditions. Unchanged conditions keep their transition times from `old`.
 pub fn conditions(health: Health, old: &Value, now: Timestamp) -> Vec<Value> {
-    let (ready, reason, message) = if health.network_ready {
-        (true, "KubeletReady", "kubelet is posting ready status")
-    } else {
-        (
-            false,
-            "KubeletNotReady",
-            "container runtime network not ready: the node has no pod CIDR yet",
-        )
-    };
-    let pressure = |has_pressure: bool, kind: &'static str, name: &str| {
+    let ready = conditions::ready(&Reported::default(), health.network_ready);
+    with_times(pressures(health).into_iter().chain([ready]), old, now)
+}
+
+/// Returns all conditions that the agent maintains. `Ready` is the last one, as with the kubelet.
+fn all_conditions(health: Health, reported: &Reported) -> Vec<Condition> {
+    let mut all = Vec::from(conditions::of_components(reported));
+    all.extend(pressures(health));
+    all.push(conditions::ready(reported, health.network_ready));
+    all
+}
+
+fn pressures(health: Health) -> [Condition; 3] {
+    let all = [
+        ("MemoryPressure", health.memory_pressure),
+        ("DiskPressure", health.disk_pressure),
+        ("PIDPressure", false),
+    ];
+    all.map(|(kind, has_pressure)| {
         let (reason, text) = match (kind, has_pressure) {
             ("MemoryPressure", false) => ("KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
             ("MemoryPressure", true) => (
@@ -126,22 +140,17 @@ pub fn conditions(health: Health, old: &Value, now: Timestamp) -> Vec<Value> {
             ),
             ("DiskPressure", false) => ("KubeletHasNoDiskPressure", "kubelet has no disk pressure"),
             ("DiskPressure", true) => ("KubeletHasDiskPressure", "kubelet has disk pressure"),
-            (_, false) => ("KubeletHasSufficientPID", "kubelet has sufficient PID available"),
-            (_, true) => ("KubeletHasInsufficientPID", "kubelet has insufficient PID available"),
+            _ => ("KubeletHasSufficientPID", "kubelet has sufficient PID available"),
         };
-        let _ = name;
-        (kind, has_pressure, reason, text)
-    };
-    let all = [
-        pressure(health.memory_pressure, "MemoryPressure", "memory"),
-        pressure(health.disk_pressure, "DiskPressure", "disk"),
-        pressure(false, "PIDPressure", "pid"),
-        ("Ready", ready, reason, message),
-    ];
+        Condition::new(kind, has_pressure, reason, text)
+    })
+}
+
+fn with_times(all: impl IntoIterator<Item = Condition>, old: &Value, now: Timestamp) -> Vec<Value> {
     let heartbeat_time = format_whole_seconds(now);
     all.into_iter()
-        .map(|(kind, status, reason, message)| {
-            let status = if status { "True" } else { "False" };
+        .map(|Condition { kind, is_true, reason, message }| {
+            let status = if is_true { "True" } else { "False" };
             let before = old["conditions"].as_array().and_then(|list| list.iter().find(|c| c["type"] == kind && c["status"] == status));
             let since = before.map_or_else(|| json!(heartbeat_time), |c| c["lastTransitionTime"].clone());
             json!({"type": kind, "status": status, "reason": reason, "message": message, "lastHeartbeatTime": heartbeat_time, "lastTransitionTime": since})
@@ -270,7 +279,7 @@ pub(crate) fn ready_condition(node: &Node) -> Option<bool> {
 }
 
 /// Writes the status immediately, then whenever it changes locally or another client has overwritten it, and at least
-/// every 5 minutes.
+/// every 5 minutes. Registers the node again if it has been deleted.
 pub async fn sync_status(context: Arc<NodeContext>) {
     let mut node_changes = context.nodes.changes();
     let mut network = context.network.clone();
@@ -278,9 +287,12 @@ pub async fn sync_status(context: Arc<NodeContext>) {
     let mut ticks = tokio::time::interval(std::time::Duration::from_secs(10));
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut written: Option<(Value, Timestamp)> = None;
+    let (mut problem_changes, mut next_report) = (context.problems.subscribe(), None);
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
+            Ok(()) = problem_changes.changed() => {}
+            Some(()) = OptionFuture::from(next_report.map(tokio::time::sleep_until)) => {}
             Ok(()) = node_changes.changed() => {}
             Ok(()) = device_changes.changed() => {}
             changed = network.changed() => {
@@ -289,21 +301,25 @@ pub async fn sync_status(context: Arc<NodeContext>) {
                 }
             }
         }
-        let now = clock::now();
-        let ready = network.borrow_and_update().is_some();
+        let (now, instant) = (clock::now(), Instant::now());
+        let reported = context.problems.reported(instant);
+        next_report = context.problems.next_report(instant);
+        let has_network = pod_network::is_current(&context);
+        let ready = conditions::ready(&reported, has_network).is_true;
         let config = &context.config;
-        let is_overwritten = context
-            .nodes
-            .get("", &config.node_name)
-            .is_some_and(|node| ready_condition(&node) != Some(ready));
+        let is_overwritten = match context.nodes.get("", &config.node_name) {
+            Some(node) => ready_condition(&node) != Some(ready),
+            None => *node_changes.borrow() > 0,
+        };
         let (node, store) = (Arc::clone(&context), context.images.store().clone());
-        let read_health = move || node_health(&node, &read_memory_and_disk(&node.config.data_dir), ready);
+        let read_health = move || node_health(&node, &read_memory_and_disk(&node.config.data_dir), has_network);
         let readings = task::spawn_blocking(move || (read_health(), images(&store))).await;
         let Ok((health, images)) = readings else {
             continue;
         };
         let devices = context.devices.amounts();
-        let fingerprint = json!([devices, format!("{health:?}"), images]);
+        let all_conditions = all_conditions(health, &reported);
+        let fingerprint = json!([devices, format!("{all_conditions:?}"), images]);
         let due = is_overwritten
             || written
                 .as_ref()
@@ -318,13 +334,17 @@ pub async fn sync_status(context: Arc<NodeContext>) {
         let path = format!("/api/v1/nodes/{}", config.node_name);
         let old: Value = match config.client.get(&path).await {
             Ok(node) => node,
-            Err(error) if error.is_not_found() => register(config).await,
+            Err(error) if error.is_not_found() => {
+                tracing::warn!(node = config.node_name, "Found the Node deleted, registering it again");
+                register(config).await
+            }
             Err(error) => {
                 tracing::debug!(%error, "Could not read the node");
                 continue;
             }
         };
         let mut body = json!({"status": status(config, &machine, health, images, &old["status"], now)});
+        body["status"]["conditions"] = with_times(all_conditions, &old["status"], now).into();
         for (name, capacity, allocatable) in devices {
             body["status"]["capacity"][&name] = capacity.to_string().into();
             body["status"]["allocatable"][&name] = allocatable.to_string().into();
@@ -444,5 +464,20 @@ mod tests {
             (&unready[3]["status"], &unready[3]["reason"]),
             (&json!("False"), &json!("KubeletNotReady"))
         );
+    }
+
+    #[test]
+    fn every_problem_can_be_read_from_the_conditions() {
+        for problem in trierarch_api::node_problems::Problem::ALL {
+            let reported = Reported {
+                details: [(*problem, "why".to_owned())].into(),
+                pod_network_error: None,
+            };
+            let all = all_conditions(health(&Machine::default(), true), &reported);
+            let node = json!({"status": {"conditions": with_times(all, &Value::Null, Timestamp::UNIX_EPOCH)}});
+            let message = format!("the node {}: why", problem.summary());
+            let read = Vec::from_iter(trierarch_api::node_problems::reported(&node));
+            assert_eq!(read, [(*problem, message.as_str())]);
+        }
     }
 }

@@ -191,7 +191,8 @@ pub struct Live {
     pub waiting: BTreeMap<String, Waiting>,
     /// The probe results, by container. A container without an entry has no result yet.
     pub probed: BTreeMap<String, Probed>,
-    /// The containers to kill because a liveness or startup probe failed, each with the message of the `Killing` event.
+    /// The containers to kill because a liveness or startup probe failed or their sandbox lost its network, each with
+    /// the message of the `Killing` event.
     pub condemned: BTreeMap<String, String>,
     /// The operations that are in progress.
     pub in_flight: BTreeSet<EffectKey>,

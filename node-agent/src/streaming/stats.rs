@@ -162,6 +162,7 @@ pub fn metrics(context: &StorageContext, pods: &Reflector<Pod>) -> String {
         .gauge("kubelet_node_name", "The name of this node, in the label.")
         .series(&[("node", &context.config.node_name)], true);
     collect_pods_and_volumes(context, pods, &mut scrape);
+    context.problems.collect(&context.config.node_name, &mut scrape);
     metrics::pods::collect(&mut scrape);
     metrics::runtime::collect(&mut scrape);
     metrics::masters::collect(&mut scrape, &|certificate| {

@@ -13,7 +13,7 @@ pub enum Tone {
 impl Tone {
     /// Classifies a status word of Kubernetes or the role of a master.
     pub fn of_status(status: &str) -> Self {
-        const BAD: [&str; 10] = [
+        const BAD: [&str; 11] = [
             "Err",
             "BackOff",
             "Fail",
@@ -22,6 +22,7 @@ impl Tone {
             "Invalid",
             "NotReady",
             "Lost",
+            "NetworkUnavailable",
             "Unreachable",
             "Unschedulable",
         ];

@@ -17,12 +17,14 @@ pub fn report(input: &Input<'_>, report: &Report) -> Markup {
         @for each in shown { (finding(each)) }
         (pager)
         @for text in report.progress.iter().take(FINDINGS_PER_PAGE) { (parts::notice(Tone::Info, text)) }
-        @if shown.is_empty() && report.progress.is_empty() { (parts::notice(Tone::Ok, "No problems were found.")) }
         @if !report.unchecked.is_empty() {
-            details.padded.muted {
+            @if shown.is_empty() { (parts::notice(Tone::Warn, "Not everything could be checked, so there may be problems.")) }
+            details.padded.muted open[shown.is_empty()] {
                 summary { "Some checks were not possible" }
                 @for reason in &report.unchecked { p { (reason) } }
             }
+        } @else if shown.is_empty() && report.progress.is_empty() {
+            (parts::notice(Tone::Ok, "No problems were found."))
         }
     }
 }

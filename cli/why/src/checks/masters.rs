@@ -1,4 +1,4 @@
-//! A lost quorum, and masters that are down or refuse writes.
+//! A lost quorum, and masters that are down, cannot serve or refuse writes.
 
 use std::net::SocketAddr;
 
@@ -11,26 +11,36 @@ use crate::snapshot::Query;
 use crate::text::between;
 use crate::view::View;
 
+pub(crate) const STATUS: &str = "/raft/v1/status";
 /// The leader keeps the masters that respond to it in this EndpointSlice.
 const LIVE_MASTERS: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
 
 pub(crate) fn check(view: &View<'_>) -> Vec<Finding> {
     if view.snapshot.is_stale {
         view.skip("the latest changes", "the objects come from one master's copy");
-    } else if *view.scope != Scope::Cluster {
+    } else if *view.scope != Scope::Cluster && view.snapshot.bypassed.is_none() {
         return Vec::new();
     }
     let status = view
-        .document(Query::Json("/raft/v1/status".to_owned()), "masters")
+        .document(Query::Json(STATUS.to_owned()), "masters")
         .found()
         .unwrap_or(&Value::Null);
     match status["no_quorum"].as_str().or(view.snapshot.no_quorum.as_deref()) {
         Some(reason) => vec![quorum_lost(view, status, reason)],
-        None => masters_down(view, status)
-            .into_iter()
-            .chain(read_only(view, status))
-            .collect(),
+        None => {
+            let mut findings = unhealthy_members(view, status);
+            if findings.is_empty() {
+                findings.extend(bypassed(view));
+            }
+            findings.extend(read_only(view, status));
+            findings
+        }
     }
+}
+
+/// Returns the members in a master's status, each with the address of its API.
+pub(crate) fn members(status: &Value) -> impl Iterator<Item = (&Value, SocketAddr)> {
+    items(status, "members").filter_map(|member| Some((member, str_field(member, "api_address").parse().ok()?)))
 }
 
 fn masters() -> ObjectRef {
@@ -64,19 +74,46 @@ fn read_only(view: &View<'_>, status: &Value) -> Option<Finding> {
     )
 }
 
-fn masters_down(view: &View<'_>, status: &Value) -> Vec<Finding> {
-    let Some(slice) = view.document(Query::Json(LIVE_MASTERS.to_owned()), "masters").found() else {
-        return Vec::new();
-    };
-    let live: Vec<&str> = items(slice, "endpoints")
-        .flat_map(|endpoint| texts(endpoint, "addresses"))
-        .collect();
-    let voters = || items(status, "members").filter(|member| str_field(member, "role").eq_ignore_ascii_case("voter"));
-    let check = |member: &Value| {
-        let address = host(str_field(member, "api_address")).filter(|address| !live.contains(&address.as_str()))?;
-        let summary = format!("master {} at {address} does not respond to the leader", member["id"]);
+fn unhealthy_members(view: &View<'_>, status: &Value) -> Vec<Finding> {
+    let slice = view.document(Query::Json(LIVE_MASTERS.to_owned()), "masters").found();
+    let live: Option<Vec<&str>> = slice.map(|slice| {
+        items(slice, "endpoints")
+            .flat_map(|endpoint| texts(endpoint, "addresses"))
+            .collect()
+    });
+    let voters = || members(status).filter(|(member, _)| str_field(member, "role").eq_ignore_ascii_case("voter"));
+    let check = |(member, api_address): (&Value, SocketAddr)| {
+        let (name, address) = (
+            format!("master {} at {}", member["id"], api_address.ip()),
+            api_address.ip().to_string(),
+        );
+        let is_read_only = member["id"] == status["node_id"] && status["read_only"].is_string();
+        let readiness = view.document(Query::Readiness(api_address), &name).found();
+        if let Some(reason) = readiness.and_then(Value::as_str).filter(|_| !is_read_only) {
+            let finding = Finding::new(
+                Cause::MasterNotServing,
+                masters(),
+                format!("{name} cannot serve: {reason}"),
+            );
+            let fix = if items(status, "faults").next().is_some() || view.snapshot.caller.has_experiments {
+                bring_back(view, status, &address)
+            } else {
+                check_masters(view)
+            };
+            return Some(
+                finding
+                    .because("It responds, but fails its readiness check.")
+                    .fixed_by(fix),
+            );
+        }
+        let live = live.as_ref().filter(|live| !live.contains(&address.as_str()))?;
         let total = voters().count();
-        let finding = Finding::new(Cause::MasterDown, masters(), summary).because(format!(
+        let finding = Finding::new(
+            Cause::MasterDown,
+            masters(),
+            format!("{name} does not respond to the leader"),
+        )
+        .because(format!(
             "{} of {total} masters respond, and a quorum needs {}.",
             live.len(),
             total / 2 + 1
@@ -84,6 +121,22 @@ fn masters_down(view: &View<'_>, status: &Value) -> Vec<Finding> {
         Some(finding.fixed_by(bring_back(view, status, &address)))
     };
     voters().filter_map(check).collect()
+}
+
+/// Reports the kubeconfig's master if it cannot serve. A removed master is not among the members.
+fn bypassed(view: &View<'_>) -> Option<Finding> {
+    let (server, error) = view.snapshot.bypassed.as_ref()?;
+    let summary = format!("the master at {server} cannot serve: {error}");
+    let finding = Finding::new(Cause::MasterNotServing, masters(), summary)
+        .because("The kubeconfig points to this master. The diagnosis used another one.");
+    Some(finding.fixed_by(check_masters(view)))
+}
+
+fn check_masters(view: &View<'_>) -> Fix {
+    Fix::new(
+        "Check the master's disk, and its connection to the other masters. Start with this command on a master.",
+        view.local_command("health", &[]),
+    )
 }
 
 fn host(address: &str) -> Option<String> {

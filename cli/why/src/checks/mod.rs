@@ -9,7 +9,7 @@ pub(crate) mod budget;
 pub(crate) mod claim;
 pub(crate) mod finalizers;
 pub(crate) mod masters;
-mod node;
+pub(crate) mod node;
 pub(crate) mod pod;
 mod quota;
 pub(crate) mod traffic;
@@ -42,7 +42,7 @@ pub(crate) fn check<'a>(view: &View<'a>, item: &'a Item) -> Vec<Finding> {
         _ if item.deleted.is_some() => finalizers::check(view, item),
         "Service" => return traffic::service::check(view, item),
         "Ingress" => return traffic::ingress::check(view, item),
-        "Node" => node::check(view, item),
+        "Node" => return node::check_all(view, item),
         "PersistentVolumeClaim" => claim::check(view, item),
         "PodDisruptionBudget" => budget::check(view, item),
         "HorizontalPodAutoscaler" => autoscaler::check(view, item),

@@ -6,6 +6,7 @@ pub(crate) mod item;
 pub(crate) mod kinds;
 
 use std::collections::HashMap;
+use std::net::SocketAddr;
 
 use bytes::Bytes;
 use serde_json::Value;
@@ -23,6 +24,8 @@ pub struct Snapshot {
     pub(crate) no_quorum: Option<String>,
     /// Whether the objects come from one master's copy, which may be out of date.
     pub(crate) is_stale: bool,
+    /// The server of the kubeconfig and its error, if the objects had to be read from another master.
+    pub(crate) bypassed: Option<(String, String)>,
     pub(crate) responses: HashMap<Query, Result<Response, Failure>>,
 }
 
@@ -57,6 +60,8 @@ pub(crate) enum Query {
     Json(String),
     /// The diagnostics of a ready pod. They have a limit of their own, so that they do not displace those of suspects.
     Sockets(String),
+    /// The reason why the master at an address cannot serve, or null if it can.
+    Readiness(SocketAddr),
 }
 
 pub(crate) enum Response {
@@ -75,10 +80,22 @@ pub(crate) enum Failure {
     Other(String),
 }
 
+impl Snapshot {
+    /// Returns whether a master or a node failed to deliver something that the diagnosis needs. Missing rights do not
+    /// count, and neither do the masters' own addresses, which a client behind a load balancer can never reach.
+    pub fn has_failed_reads(&self) -> bool {
+        let has_failed = |(query, response): (&Query, &Result<Response, Failure>)| {
+            matches!(response, Err(Failure::Other(_))) && !matches!(query, Query::Readiness(_))
+        };
+        self.is_stale || self.responses.iter().any(has_failed)
+    }
+}
+
 impl Query {
     pub(crate) fn path(&self) -> String {
         match self {
             Self::List(kind, namespace) => kinds::path(kind, namespace),
+            Self::Readiness(master) => format!("https://{master}/readyz"),
             Self::Contents(path) | Self::Text(path) | Self::Metadata(path) | Self::Json(path) | Self::Sockets(path) => {
                 path.clone()
             }
@@ -92,7 +109,7 @@ impl Query {
             Self::Contents(_) => json().map(|object| Response::Contents(Contents::of(&object))),
             Self::Text(_) => Ok(Response::Json(String::from_utf8_lossy(body).into())),
             Self::Metadata(_) => json().map(without_annotations).map(Response::Json),
-            Self::Json(_) | Self::Sockets(_) => json().map(Response::Json),
+            Self::Json(_) | Self::Sockets(_) | Self::Readiness(_) => json().map(Response::Json),
         };
         response.map_err(|_may_quote_a_secret| Failure::Other("the response has an unknown format".to_owned()))
     }

@@ -3,6 +3,7 @@
 mod cluster;
 mod containers;
 mod no_pods;
+mod nodes;
 mod pending;
 mod reports;
 mod stuck;

@@ -11,6 +11,7 @@ pub mod fencing;
 pub mod image_lookup;
 pub mod ingress;
 pub mod node_ports;
+pub mod node_problems;
 pub mod ping;
 pub mod placement;
 pub mod pull_progress;

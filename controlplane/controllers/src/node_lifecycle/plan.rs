@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use trierarch_api::node_problems::Problem;
 use trierarch_api::{Object, Subresource};
 
 use crate::action::{Action, Plan, Report};
@@ -171,6 +172,8 @@ fn taints(node: &Object, ready: &str, evictions_stop: bool, now: Timestamp) -> O
         // Without the NoExecute taint, the time until eviction starts again from zero when the other nodes recover.
         "Unknown" if evictions_stop => wanted.push((UNREACHABLE, "NoSchedule")),
         "Unknown" => wanted.extend([(UNREACHABLE, "NoSchedule"), (UNREACHABLE, "NoExecute")]),
+        // The node's pods keep serving, and a fault of the masters can make all nodes stale at once.
+        "False" if Problem::StaleView.message(&value).is_some() => wanted.push((NOT_READY, "NoSchedule")),
         "False" => wanted.extend([(NOT_READY, "NoSchedule"), (NOT_READY, "NoExecute")]),
         // The node has not reported its status yet.
         _ => wanted.push((NOT_READY, "NoSchedule")),

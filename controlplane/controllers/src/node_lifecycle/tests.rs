@@ -345,3 +345,18 @@ fn a_node_that_responds_but_cannot_use_the_api_is_lost_late_and_only_if_others_c
         assert_eq!(world.pod_is_ready("a"), !do_others_renew);
     }
 }
+
+#[test]
+fn a_node_with_a_stale_view_gets_no_new_pods_but_keeps_its_own() {
+    let world = World::new(&["a"]);
+    let taints_after = |reason: &str| {
+        world.cluster.change(&ObjectKey::new(NODES, "", "a"), |node| {
+            node["status"]["conditions"] = json!([{"type": "Ready", "status": "False", "reason": reason}]);
+        });
+        world.settle();
+        world.taints("a")
+    };
+    assert_eq!(taints_after("KubeletNotReady").len(), 2);
+    assert_eq!(taints_after("StaleView"), ["node.kubernetes.io/not-ready:NoSchedule"]);
+    assert!(world.pod_is_ready("a"));
+}

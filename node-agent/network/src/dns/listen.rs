@@ -2,12 +2,12 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -16,6 +16,8 @@ use super::upstream::{Transport, is_response, read_framed, write_framed};
 
 /// The time after which a TCP client that does not send or does not read is disconnected.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a server that stops waits for its queries. Clients give up after this time.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of UDP queries handled at once; further ones wait in the socket's queue. Queries that wait for
 /// upstream servers do not count.
 const QUERIES_MAX: usize = 1000;
@@ -45,6 +47,8 @@ pub(crate) struct Listeners<A> {
     permits: Arc<Semaphore>,
     connections: Arc<ClientLimiter>,
     tasks: JoinSet<()>,
+    /// Dropping this makes the tasks stop reading new queries.
+    stop: watch::Sender<()>,
 }
 
 impl<A: QueryHandler> Listeners<A> {
@@ -55,6 +59,7 @@ impl<A: QueryHandler> Listeners<A> {
             permits: Arc::new(Semaphore::new(QUERIES_MAX)),
             connections,
             tasks: JoinSet::new(),
+            stop: watch::Sender::default(),
         }
     }
 
@@ -64,11 +69,21 @@ impl<A: QueryHandler> Listeners<A> {
     /// Returns an error if the sockets cannot be registered with the caller's Tokio runtime.
     pub(crate) fn add(&mut self, Sockets { tcp, udp, .. }: Sockets) -> io::Result<()> {
         let (tcp, udp) = (TcpListener::from_std(tcp)?, UdpSocket::from_std(udp)?);
+        let (handler, stop) = (|| Arc::clone(&self.handler), || self.stop.subscribe());
         self.tasks
-            .spawn(serve_udp(udp, Arc::clone(&self.handler), Arc::clone(&self.permits)));
+            .spawn(serve_udp(udp, handler(), Arc::clone(&self.permits), stop()));
         self.tasks
-            .spawn(serve_tcp(tcp, Arc::clone(&self.handler), Arc::clone(&self.connections)));
+            .spawn(serve_tcp(tcp, handler(), Arc::clone(&self.connections), stop()));
         Ok(())
+    }
+
+    /// Stops reading new queries, and waits a limited time for the responses to those that were read.
+    pub(crate) async fn finish(mut self) {
+        drop(self.stop);
+        let _in_time = timeout(FINISH_TIMEOUT, async {
+            while self.tasks.join_next().await.is_some() {}
+        })
+        .await;
     }
 }
 
@@ -102,6 +117,24 @@ impl Sockets {
         })
     }
 
+    /// Returns the address to which the sockets are bound.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Returns further handles to the same sockets. Each query is delivered to one of the servers that use them.
+    ///
+    /// # Errors
+    /// Returns an error if no file descriptor is free.
+    pub fn try_clone(&self) -> io::Result<Sockets> {
+        Sockets::new(self.tcp.try_clone()?, self.udp.try_clone()?)
+    }
+
+    /// Borrows the file descriptors (TCP, then UDP).
+    pub fn descriptors(&self) -> [BorrowedFd<'_>; 2] {
+        [self.tcp.as_fd(), self.udp.as_fd()]
+    }
+
     /// Returns the file descriptors (TCP, then UDP) for passing to another process.
     pub fn into_descriptors(self) -> [OwnedFd; 2] {
         [self.tcp.into(), self.udp.into()]
@@ -116,7 +149,12 @@ impl Sockets {
     }
 }
 
-async fn serve_udp<A: QueryHandler>(socket: UdpSocket, handler: Arc<A>, permits: Arc<Semaphore>) {
+async fn serve_udp<A: QueryHandler>(
+    socket: UdpSocket,
+    handler: Arc<A>,
+    permits: Arc<Semaphore>,
+    mut stop: watch::Receiver<()>,
+) {
     let socket = Arc::new(socket);
     let mut buffer = vec![0; 65_535];
     let mut query_tasks = JoinSet::new();
@@ -124,8 +162,13 @@ async fn serve_udp<A: QueryHandler>(socket: UdpSocket, handler: Arc<A>, permits:
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else {
             return;
         };
+        let received = tokio::select! {
+            biased;
+            _ = stop.changed() => break,
+            received = socket.recv_from(&mut buffer) => received,
+        };
         // An error here refers to an earlier response that could not be delivered.
-        let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
+        let Ok((length, from)) = received else {
             continue;
         };
         while query_tasks.try_join_next().is_some() {}
@@ -145,12 +188,23 @@ async fn serve_udp<A: QueryHandler>(socket: UdpSocket, handler: Arc<A>, permits:
             }
         });
     }
+    while query_tasks.join_next().await.is_some() {}
 }
 
-async fn serve_tcp<A: QueryHandler>(listener: TcpListener, handler: Arc<A>, connections: Arc<ClientLimiter>) {
+async fn serve_tcp<A: QueryHandler>(
+    listener: TcpListener,
+    handler: Arc<A>,
+    connections: Arc<ClientLimiter>,
+    mut stop: watch::Receiver<()>,
+) {
     let mut streams = JoinSet::new();
     loop {
-        match listener.accept().await {
+        let accepted = tokio::select! {
+            biased;
+            _ = stop.changed() => break,
+            accepted = listener.accept() => accepted,
+        };
+        match accepted {
             Ok((stream, from)) => {
                 while streams.try_join_next().is_some() {}
                 // Close the connection immediately if a connection limit is reached.
@@ -170,6 +224,7 @@ async fn serve_tcp<A: QueryHandler>(listener: TcpListener, handler: Arc<A>, conn
             }
         }
     }
+    while streams.join_next().await.is_some() {}
 }
 
 async fn serve_stream(mut stream: TcpStream, client: IpAddr, handler: &impl QueryHandler) -> io::Result<()> {

@@ -11,7 +11,8 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 
 use super::answer::{self, Decision};
 use super::forward::Forwarder;
-use super::listen::{IncomingQuery, Listeners, QueryHandler, Sockets};
+pub use super::listen::Sockets;
+use super::listen::{IncomingQuery, Listeners, QueryHandler};
 use super::upstream::{Servers, Transport, Upstreams};
 use super::zone::Zone;
 use crate::link::Links;
@@ -72,7 +73,7 @@ pub enum DnsError {
 #[derive(Debug)]
 pub struct DnsServer {
     addresses: Vec<SocketAddr>,
-    _listeners: Listeners<Shared>,
+    listeners: Listeners<Shared>,
 }
 
 /// The state shared by all queries.
@@ -95,16 +96,40 @@ impl DnsServer {
         config: DnsConfig,
         services: watch::Receiver<Arc<ServiceSnapshot>>,
     ) -> Result<DnsServer, DnsError> {
-        if let IpAddr::V4(address) = config.listen.ip() {
+        let mut all_sockets = vec![Self::bind(config.listen).await?];
+        for &address in &config.also_listen {
+            all_sockets.push(Sockets::bind(address).map_err(|source| DnsError::Listen { address, source })?);
+        }
+        Self::serve(config, all_sockets, services)
+    }
+
+    /// Adds an address to the node if necessary, and binds sockets to it.
+    ///
+    /// # Errors
+    /// Returns an error if the address cannot be added or bound.
+    pub async fn bind(address: SocketAddr) -> Result<Sockets, DnsError> {
+        if let IpAddr::V4(address) = address.ip() {
             tokio::task::spawn_blocking(move || ensure_local_address(address))
                 .await?
                 .map_err(|source| DnsError::Address { address, source })?;
         }
-        let listen_addresses: Vec<SocketAddr> = std::iter::once(config.listen).chain(config.also_listen).collect();
+        Sockets::bind(address).map_err(|source| DnsError::Listen { address, source })
+    }
+
+    /// Like [`DnsServer::start`], but on sockets that are already bound. The addresses in `config` are ignored.
+    ///
+    /// # Errors
+    /// Returns an error if the sockets cannot be registered with the caller's Tokio runtime.
+    pub fn serve(
+        config: DnsConfig,
+        all_sockets: Vec<Sockets>,
+        services: watch::Receiver<Arc<ServiceSnapshot>>,
+    ) -> Result<DnsServer, DnsError> {
+        let addresses = Vec::from_iter(all_sockets.iter().map(Sockets::address));
         let upstreams = match config.resolv_conf {
             Some(file) if config.upstreams.is_empty() => Servers::FromFile {
                 file,
-                except: listen_addresses.clone(),
+                except: addresses.clone(),
             },
             _ => Servers::Fixed(config.upstreams),
         };
@@ -117,17 +142,18 @@ impl DnsServer {
             zone: Mutex::new((initial_snapshot, zone)),
             forwarder: Forwarder::new(Upstreams::new(upstreams)),
         });
-        let mut addresses = Vec::new();
-        for address in listen_addresses {
-            let listen_error = |source| DnsError::Listen { address, source };
-            let sockets = Sockets::bind(address).map_err(listen_error)?;
-            addresses.push(sockets.address);
-            listeners.add(sockets).map_err(listen_error)?;
+        for sockets in all_sockets {
+            let address = sockets.address;
+            listeners
+                .add(sockets)
+                .map_err(|source| DnsError::Listen { address, source })?;
         }
-        Ok(DnsServer {
-            addresses,
-            _listeners: listeners,
-        })
+        Ok(DnsServer { addresses, listeners })
+    }
+
+    /// Leaves new queries to the other servers on the same sockets, and completes the queries in progress.
+    pub async fn finish(self) {
+        self.listeners.finish().await;
     }
 
     /// Returns the listening addresses, with the ports that were actually bound.
@@ -292,5 +318,24 @@ mod tests {
             .unwrap();
         let answer = Message::from_vec(&read_framed(first).await.unwrap()).unwrap();
         assert_eq!(answer.answers.len(), 1);
+    }
+
+    #[tokio::test]
+    async fn a_finishing_server_completes_a_forwarded_query() {
+        let (server, address, upstream) = start().await;
+        let (client, mut buffer) = (UdpSocket::bind("127.0.0.1:0").await.unwrap(), [0; 4096]);
+        client
+            .send_to(&encoded_query(7, "example.test."), address)
+            .await
+            .unwrap();
+        let (length, forwarder) = upstream.recv_from(&mut buffer).await.unwrap();
+        let response = answer::reply_to(&Message::from_vec(&buffer[..length]).unwrap());
+        let respond = async {
+            tokio::task::yield_now().await;
+            upstream.send_to(&response.to_vec().unwrap(), forwarder).await.unwrap();
+        };
+        tokio::join!(server.finish(), respond);
+        let length = client.into_std().unwrap().recv(&mut buffer).unwrap();
+        assert_eq!(Message::from_vec(&buffer[..length]).unwrap().metadata.id, 7);
     }
 }

@@ -103,6 +103,29 @@ impl Netlink {
         }
     }
 
+    /// Returns whether the IPv4 family has a table with this name.
+    pub(crate) fn has_table(&mut self, name: &str) -> Result<bool, NetlinkError> {
+        const GET_TABLE: u16 = 1;
+        const TABLE_NAME: u16 = 1;
+        let (sequence, mut attributes, mut request) = (self.next_sequence(), attributes::Writer::default(), Vec::new());
+        attributes.text(TABLE_NAME, name);
+        let kind = u16::from(SUBSYSTEM_NFTABLES) << 8 | GET_TABLE;
+        push_message(
+            &mut request,
+            kind,
+            NLM_F_REQUEST | NLM_F_ACK,
+            sequence,
+            AF_INET,
+            0,
+            &attributes.finish(),
+        );
+        self.send(&request)?;
+        match self.read_batch_result("look up a table", sequence, sequence) {
+            Err(NetlinkError::Refused { source, .. }) if source.kind() == std::io::ErrorKind::NotFound => Ok(false),
+            result => result.map(|()| true),
+        }
+    }
+
     /// Returns all IPv4 UDP flows.
     pub(crate) fn udp_flows(&mut self) -> Result<Vec<UdpFlow>, NetlinkError> {
         self.flows(udp_flow)

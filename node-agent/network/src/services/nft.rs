@@ -115,6 +115,19 @@ impl ServiceRules {
         kernel.is_loaded.then(|| rules(&kernel.ledger.snapshot, &kernel.config))
     }
 
+    /// Returns whether another program has removed the table, in which case the next update loads it again. Does not
+    /// wait for an update that is in progress.
+    pub fn detect_loss(&self) -> bool {
+        let Some(mut kernel) = self.kernel.try_lock().filter(|kernel| kernel.is_loaded) else {
+            return false;
+        };
+        let is_lost = kernel
+            .socket()
+            .is_ok_and(|socket| matches!(socket.has_table(text::TABLE), Ok(false)));
+        kernel.is_loaded = !is_lost;
+        is_lost
+    }
+
     /// Removes the rules.
     ///
     /// # Errors

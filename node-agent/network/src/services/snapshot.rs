@@ -83,7 +83,7 @@ pub enum TrafficPolicy {
 }
 
 /// One Service with the endpoints of its ports.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Service {
     /// `spec.clusterIPs`, IPv4 only; empty for headless and ExternalName Services.
     pub cluster_ips: Vec<Ipv4Addr>,
@@ -111,7 +111,7 @@ pub struct Service {
 }
 
 /// A port of a Service with its endpoints, whose addresses and target ports EndpointSlices have resolved already.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct ServicePort {
     /// Empty if the port has no name.
     pub name: String,
@@ -122,7 +122,7 @@ pub struct ServicePort {
 }
 
 /// One address behind a Service port. IPv4 only.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Endpoint {
     pub ip: Ipv4Addr,
     /// The target port (0 for a headless Service without ports).

@@ -292,6 +292,18 @@ fn plan_termination(spec: &PodSpec, input: &Input<'_>, plan: &mut Plan) {
     }
 }
 
+fn kill_condemned<'a>(input: &'a Input<'_>) -> impl Iterator<Item = Action> + 'a {
+    input.live.condemned.iter().filter_map(|(name, message)| {
+        let run = container_record(input, name)?.current.as_ref()?;
+        run.is_running().then(|| Action::KillContainer {
+            name: name.clone(),
+            id: run.id.clone(),
+            message: message.clone(),
+            grace_seconds: spec_grace_seconds(input.pod),
+        })
+    })
+}
+
 fn plan_run(spec: &PodSpec, input: &Input<'_>, plan: &mut Plan) {
     if let Some(until) = input.live.blocked_until.filter(|until| input.now < *until) {
         plan.wake(until);
@@ -305,7 +317,14 @@ fn plan_run(spec: &PodSpec, input: &Input<'_>, plan: &mut Plan) {
         None => plan.actions.push(Action::CreateSandbox {
             attempt: input.record.sandbox_attempts,
         }),
-        Some(sandbox) if !sandbox.ready => plan.actions.push(Action::StopSandbox { id: sandbox.id.clone() }),
+        Some(sandbox) if !sandbox.ready => {
+            // Stopping the sandbox would kill the containers without their grace period.
+            let mut kills = kill_condemned(input).peekable();
+            match kills.peek() {
+                Some(_) => plan.actions.extend(kills),
+                None => plan.actions.push(Action::StopSandbox { id: sandbox.id.clone() }),
+            }
+        }
         Some(_) => {
             plan.actions.extend(
                 restart_all::runs_to_kill(input.record).map(|(name, run)| Action::KillContainer {

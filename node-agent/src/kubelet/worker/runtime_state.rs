@@ -91,6 +91,27 @@ impl PodWorker {
             }
             self.on_container_exit(&name);
         }
+        self.give_up_disconnected_sandbox();
+    }
+
+    /// Begins to replace a sandbox that has lost its network, for example because the node got another pod CIDR.
+    fn give_up_disconnected_sandbox(&mut self) {
+        let network = self.context.network.borrow().clone();
+        let Some(sandbox) = self.record.sandbox.as_mut().filter(|sandbox| sandbox.ready) else {
+            return;
+        };
+        if !network.is_some_and(|network| network.is_disconnected(&sandbox.id)) {
+            return;
+        }
+        sandbox.ready = false;
+        let message = "Pod sandbox changed, it will be killed and re-created.";
+        self.context
+            .events
+            .pod(&self.pod, None, false, "SandboxChanged", message);
+        for (name, _) in self.record.containers.iter().filter(|(_, record)| record.is_running()) {
+            let message = format!("Stopping container {name} because the pod has lost its address");
+            self.live.condemned.insert(name.clone(), message);
+        }
     }
 
     /// Kills the containers that an earlier agent started but did not record. No container of the same name starts

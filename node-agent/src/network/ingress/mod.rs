@@ -29,6 +29,7 @@ use self::warnings::Warnings;
 use super::gateway::{Frontends, Loaded, Resolver};
 use crate::changes;
 use crate::context::NodeContext;
+use crate::node::problems::Problem;
 
 /// The longest time for which a hanging proxy can delay updates of the Service rules.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -125,6 +126,7 @@ impl IngressSync {
         gateways.add_to(&mut compiled.table, &compiled.gateway_backends, frontends);
         self.add_node_settings(&mut compiled.table);
         let outcome = self.send_if_changed(&compiled.table).await;
+        context.problems.set(Problem::ProxyFailed, outcome.closed.clone());
         let mut problems = warnings::of_proxy(&inputs, &compiled.table, &outcome, &context.config.node_name);
         if has_secrets {
             problems.extend(warnings::of_secrets(&compiled, &outcome));

@@ -4,6 +4,7 @@
 mod rules;
 
 use std::collections::{BTreeSet, HashMap};
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +12,13 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 use tokio::sync::watch;
 use trierarch_api::Reason;
+use trierarch_api::node_problems::object_name;
 use trierarch_client::Reflector;
 use trierarch_network::policy::Table;
 
 use self::rules::{Cluster, PartialObject};
 use crate::context::NodeContext;
+use crate::node::problems::{self, Problem};
 use crate::task;
 
 const POLICIES: &str = "/apis/networking.k8s.io/v1/networkpolicies?outline=true";
@@ -63,6 +66,8 @@ pub(crate) async fn enforce(context: Arc<NodeContext>, enforcement: Arc<Enforcem
     let (mut cluster_watches, mut loaded) = (Vec::<Reflector<PartialObject>>::new(), None::<Table>);
     let mut reported = BTreeSet::new();
     let (mut service_rules, mut replacements) = (context.floating.subscribe(), 0);
+    let mut range_changes = context.network.clone();
+    range_changes.mark_unchanged();
     loop {
         // If the Service rules had to be replaced, another program may have flushed all tables.
         if std::mem::replace(&mut replacements, service_rules.borrow().replacements) != replacements {
@@ -112,19 +117,26 @@ pub(crate) async fn enforce(context: Arc<NodeContext>, enforcement: Arc<Enforcem
                     node_sources: network.source_addresses(),
                 });
             }
-            table
-                .load(loaded.as_ref())
-                .inspect_err(|error| tracing::error!(%error, "Could not enforce network policies"))
-                .ok()
-                .map(|()| (table, over_limit))
+            table.load(loaded.as_ref()).map(|()| (table, over_limit))
         });
-        loaded = work.await.ok().flatten().map(|(table, over_limit)| {
+        let outcome = work.await.map_or_else(
+            |error| Err(io::Error::other(error)),
+            |done| done.map_err(io::Error::other),
+        );
+        context.problems.record(Problem::PolicyRulesFailed, &outcome);
+        loaded = outcome.ok().map(|(table, over_limit)| {
             for namespace in over_limit.difference(&reported) {
                 tracing::error!(
                     namespace,
                     "Ignored peers of network policies because they select too many pods"
                 );
             }
+            let namespaces = over_limit
+                .iter()
+                .map(|namespace| object_name("namespaces", "", namespace));
+            context
+                .problems
+                .set(Problem::PolicyPeersIgnored, problems::list(namespaces));
             reported = over_limit;
             table
         });
@@ -132,6 +144,7 @@ pub(crate) async fn enforce(context: Arc<NodeContext>, enforcement: Arc<Enforcem
             enforcement.done.send_replace(request_number);
             tokio::select! {
                 () = crate::changes::any(&mut changes) => {}
+                Ok(()) = range_changes.changed() => {}
                 _ = service_rules.wait_for(|rules| rules.replacements != replacements) => {}
             }
         } else {

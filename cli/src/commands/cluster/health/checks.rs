@@ -1,14 +1,33 @@
 //! Evaluates health checks: what is failing or about to fail, and how to fix it. This module does no I/O; `gather.rs`
-//! collects the inputs.
+//! and `remote.rs` collect the inputs.
+
+use std::time::Duration;
 
 use jiff::Timestamp;
 use serde_json::Value;
+use trierarch_api::node_problems;
+use trierarch_client::Error;
+
+use super::advice;
 
 /// Usage of at least this percentage of a limit is reported. Nodes evict pods when their disk is 90 % full.
 const WARNING_PERCENT: u64 = 85;
 /// The tolerated clock skew. A ready node renews its Lease four times per lease duration, so a renewal time that is
 /// this far outside the last renewal interval means that the node's clock is off.
 const SKEW_SECONDS_MAX: i64 = 30;
+
+/// A disk is called slow if several syncs in a row take this long.
+const SLOW_SYNC: Duration = Duration::from_millis(100);
+pub const SLOW_DISK_FIX: &str = "move other I/O off the disk, look for errors with dmesg, or use a faster disk";
+
+/// A master's response to `/readyz`.
+#[derive(Debug, Default)]
+pub struct Readiness {
+    /// The reason why the master cannot serve.
+    pub problem: Option<String>,
+    /// How far its clock is ahead of this machine's.
+    pub skew_seconds: Option<i64>,
+}
 
 /// The result of one health check.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,6 +55,16 @@ impl Outcome {
         Self::Failure {
             problem: problem.into(),
             fix: suggested_fix.into(),
+        }
+    }
+
+    /// Returns a failure, or only a warning if the cluster works nevertheless.
+    fn with_severity(is_failure: bool, problem: impl Into<String>, fix: impl Into<String>) -> Self {
+        let (problem, fix) = (problem.into(), fix.into());
+        if is_failure {
+            Self::Failure { problem, fix }
+        } else {
+            Self::Warning { problem, fix }
         }
     }
 
@@ -77,19 +106,66 @@ pub fn limit(used: u64, maximum: u64, suggested_fix: &str) -> Outcome {
     }
 }
 
-/// Checks a master, given its `/raft/v1/status` response or the error of that request.
-pub fn master(name: &str, status: Result<&Value, String>) -> Outcome {
-    let status = match status {
-        Ok(status) => status,
-        Err(error) => {
-            return Outcome::failure(
-                error,
-                format!(
-                    "start the master; if it is permanently lost, run trierarch raft remove {name} and join a new one"
-                ),
-            );
-        }
+/// Checks a process, given the text of its `/proc/PID/status`.
+pub fn process(pid: i32, status: &str) -> Outcome {
+    if status.contains("\nState:\tT") {
+        return Outcome::failure("paused by a signal", format!("kill -CONT {pid}"));
+    }
+    Outcome::Good
+}
+
+/// Returns a warning if the shortest of several syncs was slow.
+pub fn disk_speed(shortest: Duration) -> Option<Outcome> {
+    let problem = format!(
+        "the disk is slow: its last syncs each took at least {} ms",
+        shortest.as_millis()
+    );
+    (shortest >= SLOW_SYNC).then(|| Outcome::with_severity(false, problem, SLOW_DISK_FIX))
+}
+
+/// Returns a warning if a master's `/raft/v1/status` shows a slow disk.
+pub fn log_syncs(status: &Value) -> Option<Outcome> {
+    disk_speed(Duration::from_millis(status["recent_log_sync_ms"].as_u64()?))
+}
+
+/// Returns a warning if another machine's clock is off. Its reading may be up to `age_seconds` old.
+pub fn clock(skew_seconds: i64, age_seconds: i64) -> Option<Outcome> {
+    let is_tolerated = (-SKEW_SECONDS_MAX - age_seconds..=SKEW_SECONDS_MAX).contains(&skew_seconds);
+    let problem = format!("its clock differs from this machine's by {skew_seconds:+} s");
+    (!is_tolerated).then(|| Outcome::with_severity(false, problem, advice::SYNC_CLOCKS))
+}
+
+/// Reports a master to which a request failed.
+pub fn silent_master(name: &str, error: &Error) -> Outcome {
+    let mut fix = advice::for_request(error);
+    if matches!(error, Error::Transport { .. }) {
+        fix += &format!("; if it is permanently lost, run trierarch raft remove {name} and join a new one");
+    }
+    Outcome::failure(error.to_string(), fix)
+}
+
+/// Checks a master from a node, which works as long as any master serves it.
+pub fn connection(readiness: Result<&Readiness, &Error>, does_any_serve: bool) -> Outcome {
+    let (problem, fix) = match readiness.map(|readiness| &readiness.problem) {
+        Ok(None) => return Outcome::Good,
+        Ok(Some(why)) => (
+            format!("it cannot serve: {why}"),
+            "run trierarch health on a master".to_owned(),
+        ),
+        Err(error) => (error.to_string(), advice::for_request(error)),
     };
+    Outcome::with_severity(!does_any_serve, problem, fix)
+}
+
+/// Checks a master that responds, given its `/raft/v1/status`.
+pub fn master(status: &Value, readiness: &Readiness, does_any_serve: bool) -> Outcome {
+    let unready = readiness.problem.as_ref().map(|why| format!("it cannot serve: {why}"));
+    if let Some(problem) = unready.as_ref().filter(|why| why.contains("removed")) {
+        return Outcome::failure(
+            problem,
+            "stop this master; on a machine of its own, run trierarch leave --force",
+        );
+    }
     let refused = status["refused"]
         .as_object()
         .and_then(|peers| peers.values().next())
@@ -97,7 +173,12 @@ pub fn master(name: &str, status: Result<&Value, String>) -> Outcome {
     let problems = [
         (
             &status["no_quorum"],
-            "start the missing masters; if a majority is permanently lost, run trierarch raft recover",
+            // Recovering from a master that is only cut off would split the cluster.
+            if does_any_serve {
+                "the other masters have a quorum: allow traffic between them and this one on TCP port 6444"
+            } else {
+                "start the missing masters; if a majority is permanently lost, run trierarch raft recover"
+            },
         ),
         (
             &status["read_only"],
@@ -115,6 +196,12 @@ pub fn master(name: &str, status: Result<&Value, String>) -> Outcome {
     problems
         .iter()
         .find_map(|(why, cure)| Some(Outcome::failure(why.as_str()?, *cure)))
+        .or_else(|| {
+            Some(Outcome::failure(
+                unready?,
+                "read this master's log, and check its disk and its network",
+            ))
+        })
         .unwrap_or(Outcome::Good)
 }
 
@@ -129,8 +216,8 @@ pub fn redundancy(masters: usize) -> Outcome {
     }
 }
 
-/// Checks a node, given its Node and Lease objects.
-pub fn node(node: &Value, lease: &Value, now: Timestamp) -> Outcome {
+/// Checks a node, given its Node and Lease objects. Returns one outcome for each problem, or else [`Outcome::Good`].
+pub fn node(node: &Value, lease: &Value, now: Timestamp) -> Vec<Outcome> {
     let conditions = || node["status"]["conditions"].as_array().into_iter().flatten();
     let message = |condition: &Value| {
         condition["message"]
@@ -138,25 +225,30 @@ pub fn node(node: &Value, lease: &Value, now: Timestamp) -> Outcome {
             .unwrap_or("the node has not reported its status yet")
             .to_owned()
     };
+    let name = node["metadata"]["name"].as_str().unwrap_or_default();
     let ready = conditions()
         .find(|condition| condition["type"] == "Ready")
         .unwrap_or(&Value::Null);
-    if ready["status"] != "True" {
-        let name = node["metadata"]["name"].as_str().unwrap_or_default();
-        return Outcome::failure(
+    if ready["status"] != "True" && ready["status"] != "False" {
+        // The other conditions and the Lease of a silent node are out of date.
+        return vec![Outcome::failure(
             message(ready),
             format!("run trierarch health on that node; if it is permanently lost, run kubectl delete node {name}"),
-        );
+        )];
     }
-    let is_pressure = |condition: &&Value| {
-        condition["status"] == "True"
-            && condition["type"]
-                .as_str()
-                .is_some_and(|kind| kind.ends_with("Pressure"))
+    let problem = |condition: &Value| {
+        let (is_failure, fix) = match (condition["type"].as_str()?, condition["status"].as_str()?) {
+            ("Ready", "False") | (node_problems::NETWORK_UNAVAILABLE, "True") => (
+                true,
+                "the node gets no new pods until this ends: run trierarch health there, and read its agent's log",
+            ),
+            (node_problems::DEGRADED, "True") => (false, "run trierarch health on that node, and read its agent's log"),
+            (kind, "True") if kind.ends_with("Pressure") => (true, "free resources on that node, or add a node"),
+            _ => return None,
+        };
+        Some(Outcome::with_severity(is_failure, message(condition), fix))
     };
-    if let Some(pressure) = conditions().find(is_pressure) {
-        return Outcome::failure(message(pressure), "free resources on that node, or add a node");
-    }
+    let mut outcomes = Vec::from_iter(conditions().filter_map(problem));
     let renewed = lease["spec"]["renewTime"]
         .as_str()
         .and_then(|time| time.parse::<Timestamp>().ok());
@@ -165,14 +257,11 @@ pub fn node(node: &Value, lease: &Value, now: Timestamp) -> Outcome {
         .unwrap_or_default()
         .clamp(0, 3600)
         / 4;
-    match renewed.map(|renewed| renewed.duration_since(now).as_secs()) {
-        Some(skew) if !(-SKEW_SECONDS_MAX - interval..=SKEW_SECONDS_MAX).contains(&skew) => Outcome::Warning {
-            problem: format!("its clock differs from this machine's by {skew:+} s"),
-            fix: "run timedatectl set-ntp true on both machines: certificates and tokens need accurate clocks"
-                .to_owned(),
-        },
-        _ => Outcome::Good,
+    outcomes.extend(renewed.and_then(|renewed| clock(renewed.duration_since(now).as_secs(), interval)));
+    if outcomes.is_empty() {
+        outcomes.push(Outcome::Good);
     }
+    outcomes
 }
 
 #[cfg(test)]
@@ -200,7 +289,7 @@ mod tests {
     #[test]
     fn master_check_reports_problems_from_the_status() {
         assert_eq!(
-            master("1", Ok(&json!({"no_quorum": null, "refused": {}}))),
+            master(&json!({"no_quorum": null, "refused": {}}), &Readiness::default(), true),
             Outcome::Good
         );
         for status in [
@@ -209,7 +298,10 @@ mod tests {
             json!({"refused": {"2": "why"}}),
             json!({"abstains": "why"}),
         ] {
-            assert_eq!(first_line(master("1", Ok(&status))), "FAILED   x: why");
+            assert_eq!(
+                first_line(master(&status, &Readiness::default(), true)),
+                "FAILED   x: why"
+            );
         }
     }
 
@@ -218,11 +310,14 @@ mod tests {
         let check_line = |ready: &str, pressure: &str, renewed: &str| {
             let conditions = json!([{"type": "DiskPressure", "status": pressure, "message": "full\u{1b}[2J"}, {"type": "Ready", "status": ready, "message": "silent"}]);
             let lease = json!({"spec": {"renewTime": format!("1970-01-01T{renewed}Z")}});
-            first_line(node(
-                &json!({"status": {"conditions": conditions}}),
-                &lease,
-                Timestamp::UNIX_EPOCH,
-            ))
+            first_line(
+                node(
+                    &json!({"status": {"conditions": conditions}}),
+                    &lease,
+                    Timestamp::UNIX_EPOCH,
+                )
+                .remove(0),
+            )
         };
         assert_eq!(check_line("True", "False", "00:00:01"), "ok       x");
         assert_eq!(check_line("Unknown", "Unknown", "01:00:00"), "FAILED   x: silent");
@@ -239,13 +334,60 @@ mod tests {
         let is_good = |duration: i64, age: i64| {
             let lease = json!({"spec": {"renewTime": "1970-01-01T00:00:00Z", "leaseDurationSeconds": duration}});
             matches!(
-                node(&ready, &lease, Timestamp::from_second(age).unwrap()),
-                Outcome::Good
+                node(&ready, &lease, Timestamp::from_second(age).unwrap())[..],
+                [Outcome::Good]
             )
         };
         assert_eq!(
             [is_good(120, 60), is_good(120, 61), is_good(4, 32), is_good(120, -31)],
             [true, false, false, false]
+        );
+    }
+
+    #[test]
+    fn a_master_that_is_alive_but_cannot_serve_is_named() {
+        let check = |status: Value, why: &str, does_any_serve| {
+            let readiness = Readiness {
+                problem: Some(why.to_owned()),
+                skew_seconds: None,
+            };
+            master(&status, &readiness, does_any_serve).for_subject("x").to_string()
+        };
+        let cut_off = || json!({"no_quorum": "1 of 3"});
+        assert!(check(json!({}), "it lags", true).starts_with("FAILED   x: it cannot serve: it lags"));
+        assert!(check(cut_off(), "this member was removed", true).contains("trierarch leave"));
+        assert!(check(cut_off(), "no quorum", false).contains("raft recover"));
+        assert!(!check(cut_off(), "no quorum", true).contains("raft recover"));
+    }
+
+    #[test]
+    fn a_slow_disk_and_a_paused_process_are_reported() {
+        let is_slow = |millis: u64| log_syncs(&json!({"recent_log_sync_ms": millis})).is_some();
+        assert_eq!([99, 100].map(is_slow), [false, true]);
+        assert_eq!(log_syncs(&json!({})), None, "a master of an earlier release");
+        assert_eq!(process(7, "Name:\tx\nState:\tS (sleeping)\n"), Outcome::Good);
+        assert_eq!(
+            first_line(process(7, "Name:\tx\nState:\tT (stopped)\n")),
+            "FAILED   x: paused by a signal"
+        );
+    }
+
+    #[test]
+    fn every_problem_of_a_node_gets_a_line() {
+        let conditions = [("NetworkUnavailable", "True"), ("Degraded", "True"), ("Ready", "False")]
+            .map(|(kind, status)| json!({"type": kind, "status": status, "message": kind}));
+        let outcomes = node(
+            &json!({"status": {"conditions": conditions}}),
+            &Value::Null,
+            Timestamp::UNIX_EPOCH,
+        );
+        assert_eq!(
+            Vec::from_iter(outcomes.into_iter().map(first_line)),
+            [
+                "FAILED   x: NetworkUnavailable",
+                "warning  x: Degraded",
+                "FAILED   x: Ready"
+            ]
         );
     }
 }

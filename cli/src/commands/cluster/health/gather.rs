@@ -1,56 +1,101 @@
 //! Collects the state of this host and its cluster for the health checks. State that cannot be collected becomes a
 //! failed check and does not stop the other checks.
 
-use std::collections::BTreeMap;
 use std::net::UdpSocket;
 use std::path::Path;
 use std::time::Duration;
 
-use serde_json::Value;
-use trierarch_client::Client;
-
 use super::checks::{self, Check, Outcome};
-use super::kernel;
-use crate::cluster::masters::ClusterMasters;
+use super::{advice, kernel, remote};
+use crate::cluster::masters::{ClusterMasters, Master};
 use crate::machine::{Instance, Role};
 
-const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
-const TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the checks of this machine may take. They read the data directory, whose disk may hang.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The checks of this machine, and what runs on it.
+#[derive(Default)]
+struct Local {
+    checks: Vec<Check>,
+    master: Option<Instance>,
+    node: Option<Instance>,
+}
 
 /// Runs every check that is possible from this host.
 pub async fn all(data_dir: &Path) -> Vec<Check> {
-    let (mut checks, mut node) = (Vec::new(), None);
-    for role in [Role::Server, Role::Agent] {
-        match Instance::find(data_dir, role) {
-            Ok(None) => {}
-            Ok(Some(part)) => {
-                checks.extend(component_checks(&part));
-                node = Some(part).filter(|_| role == Role::Agent);
+    let directory = data_dir.to_owned();
+    let work = trierarch_agent::threads::run(move || local(&directory));
+    let Local {
+        mut checks,
+        master,
+        node,
+    } = match tokio::time::timeout(LOCAL_TIMEOUT, work).await {
+        Ok(Ok(local)) => local,
+        Ok(Err(error)) => return vec![Outcome::failure(error.to_string(), "try again").for_subject("this machine")],
+        Err(_elapsed) => {
+            let problem = format!(
+                "it did not respond within {} s, so nothing was checked",
+                LOCAL_TIMEOUT.as_secs()
+            );
+            return vec![
+                Outcome::failure(problem, checks::SLOW_DISK_FIX).for_subject(format!("disk of {}", data_dir.display())),
+            ];
+        }
+    };
+    // With `$KUBECONFIG`, the cluster in question may be another one.
+    let own_master = master
+        .filter(|_| !crate::machine::is_kubeconfig_env_set())
+        .and_then(|master| {
+            Some(Master {
+                address: master.servers.first()?.trim_start_matches("https://").to_owned(),
+                name: master.name,
+            })
+        });
+    let failure = |error: anyhow::Error| Outcome::failure(format!("{error:#}"), advice::for_error(&error));
+    match ClusterMasters::find(data_dir).await {
+        Ok(cluster) => checks.extend(remote::cluster(&cluster, own_master).await),
+        Err(error) => {
+            match own_master {
+                Some(Master { name, address }) => {
+                    checks.push(failure(error).for_subject(format!("master {name} at {address}")))
+                }
+                None if node.is_none() => checks.push(failure(error).for_subject("API")),
+                // A node has no administrator's credentials.
+                None => {}
             }
-            Err(error) => {
-                checks.push(Outcome::failure(format!("{error:#}"), "run this as root").for_subject(role.command_name()))
+            if let Some(node) = node {
+                let found = remote::own_node(&node).await;
+                checks.extend(found.unwrap_or_else(|error| vec![failure(error).for_subject("API")]));
             }
         }
     }
-    if matches!(crate::cluster::load(data_dir), Ok(Some(_))) {
-        checks.extend(disk(data_dir));
-        checks.extend(kernel::memory_controller());
-    }
-    let api_result = match (ClusterMasters::find(data_dir).await, node) {
-        (Ok(reach), _) => cluster(&reach, &mut checks).await,
-        (Err(_no_administrator), Some(node)) => own_node(&node).await.map(|check| checks.push(check)),
-        (Err(error), None) => Err(error),
-    };
-    if let Err(error) = api_result {
-        checks.push(
-            Outcome::failure(
-                format!("{error:#}"),
-                "start the masters, and allow traffic to their TCP ports 6443 and 6444",
-            )
-            .for_subject("API"),
-        );
-    }
     checks
+}
+
+fn local(data_dir: &Path) -> Local {
+    let mut local = Local::default();
+    for (role, found) in [(Role::Server, &mut local.master), (Role::Agent, &mut local.node)] {
+        match Instance::find(data_dir, role) {
+            Ok(instance) => *found = instance,
+            Err(error) => {
+                let is_denied = !nix::unistd::geteuid().is_root();
+                let fix = if is_denied {
+                    "run this as root"
+                } else {
+                    "restart the service, which writes the file again"
+                };
+                local
+                    .checks
+                    .push(Outcome::failure(format!("{error:#}"), fix).for_subject(role.command_name()));
+            }
+        }
+        local.checks.extend(found.iter().flat_map(component_checks));
+    }
+    if matches!(crate::cluster::load(data_dir), Ok(Some(_))) {
+        local.checks.extend(disk(data_dir));
+        local.checks.extend(kernel::memory_controller());
+    }
+    local
 }
 
 /// Checks the resources that a server or agent can run out of. The process does not have to be running.
@@ -68,6 +113,7 @@ pub(super) fn limits(instance: &Instance) -> Vec<Check> {
 fn component_checks(instance: &Instance) -> Vec<Check> {
     let command_name = instance.role.command_name();
     let mut checks = limits(instance);
+    checks.extend(sync_speed(&instance.data_dir));
     if let Ok(backup_error) = std::fs::read_to_string(instance.data_dir.join(trierarch_controlplane::backups::FAILURE))
     {
         checks.push(
@@ -80,7 +126,8 @@ fn component_checks(instance: &Instance) -> Vec<Check> {
     }
     match instance.process() {
         Some(process) => {
-            checks.push(Outcome::Good.for_subject(format!("trierarch {command_name}")));
+            let status = std::fs::read_to_string(format!("/proc/{}/status", process.pid)).unwrap_or_default();
+            checks.push(checks::process(process.pid, &status).for_subject(format!("trierarch {command_name}")));
             checks.extend(
                 open_files(process.pid)
                     .map(|outcome| outcome.for_subject(format!("open files of trierarch {command_name}"))),
@@ -159,6 +206,18 @@ fn disk(directory: &Path) -> Vec<Check> {
     ]
 }
 
+/// Measures how long the disk takes to flush. Nothing is written.
+fn sync_speed(directory: &Path) -> Option<Check> {
+    let file = std::fs::File::open(directory.join(crate::machine::RECORD_FILE)).ok()?;
+    let sync = || {
+        let began = tokio::time::Instant::now();
+        file.sync_all().ok().map(|()| began.elapsed())
+    };
+    // The first sync may also write data that other programs left.
+    let shortest = sync()?.min(sync()?);
+    Some(checks::disk_speed(shortest)?.for_subject(format!("speed of {}", directory.display())))
+}
+
 fn open_files(pid: i32) -> Option<Outcome> {
     let limits = std::fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
     let soft_limit = limits
@@ -174,51 +233,4 @@ fn open_files(pid: i32) -> Option<Outcome> {
         soft_limit,
         "raise LimitNOFILE in its systemd unit, or ulimit -n",
     ))
-}
-
-async fn cluster(cluster_masters: &ClusterMasters, checks: &mut Vec<Check>) -> anyhow::Result<()> {
-    let statuses = futures::future::join_all(
-        cluster_masters
-            .masters
-            .iter()
-            .map(|master| cluster_masters.status(master)),
-    )
-    .await;
-    let mut healthy_client: Option<Client> = None;
-    for (master, status) in cluster_masters.masters.iter().zip(&statuses) {
-        let outcome = checks::master(&master.name, status.as_ref().map_err(ToString::to_string));
-        if outcome == Outcome::Good && healthy_client.is_none() {
-            healthy_client = Some(cluster_masters.client(master, TIMEOUT)?);
-        }
-        checks.push(outcome.for_subject(format!("master {} at {}", master.name, master.address)));
-    }
-    checks.push(checks::redundancy(cluster_masters.masters.len()).for_subject("number of masters"));
-    let Some(client) = healthy_client else { return Ok(()) };
-    let (nodes, leases): (Value, Value) = (client.get("/api/v1/nodes").await?, client.get(LEASES).await?);
-    let (leases, now) = (by_name(&leases), jiff::Timestamp::now());
-    for (name, node) in by_name(&nodes) {
-        checks.push(
-            checks::node(node, leases.get(name).unwrap_or(&&Value::Null), now).for_subject(format!("node {name}")),
-        );
-    }
-    Ok(())
-}
-
-fn by_name(list: &Value) -> BTreeMap<&str, &Value> {
-    list["items"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(|object| Some((object["metadata"]["name"].as_str()?, object)))
-        .collect()
-}
-
-/// Checks this host's node. A node's credentials can read only its own Node object.
-async fn own_node(instance: &Instance) -> anyhow::Result<Check> {
-    let node = instance
-        .client()
-        .await?
-        .get(&format!("/api/v1/nodes/{}", instance.name))
-        .await?;
-    Ok(checks::node(&node, &Value::Null, jiff::Timestamp::now()).for_subject(format!("node {}", instance.name)))
 }

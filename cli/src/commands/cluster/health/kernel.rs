@@ -164,6 +164,7 @@ fn port(instance: &Instance, number: u16, descriptors: &[Descriptor]) -> Outcome
         .iter()
         .filter(|file| sockets.contains(&file.target))
         .map(|file| &file.process)
+        .filter(|process| !is_dns_process(process))
         .collect();
     let Some(other) = holders
         .first()
@@ -179,6 +180,15 @@ fn port(instance: &Instance, number: u16, descriptors: &[Descriptor]) -> Outcome
         format!("{} (process {}) is listening on this port", name.trim(), pid.display()),
         "stop that process, or move it to another port or address",
     )
+}
+
+/// Returns whether this is the DNS process of an agent, from which the next agent takes over the port.
+fn is_dns_process(process: &Path) -> bool {
+    let command_line = read_to_string(process.join("cmdline")).unwrap_or_default();
+    command_line
+        .split('\0')
+        .take(2)
+        .eq(["trierarch", trierarch_agent::network::dns::COMMAND])
 }
 
 /// Returns the listening sockets in `/proc/net/tcp` that conflict with this address and port, as file descriptor link

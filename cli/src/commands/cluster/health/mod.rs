@@ -1,8 +1,10 @@
 //! `trierarch health`: checks this host and its cluster, and suggests a fix for each check that fails.
 
+mod advice;
 mod checks;
 pub mod gather;
 mod kernel;
+mod remote;
 
 use std::path::PathBuf;
 

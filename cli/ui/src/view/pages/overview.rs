@@ -5,6 +5,7 @@ use std::collections::HashMap;
 use maud::{Markup, html};
 use serde_json::Value;
 use trierarch_api::json::{at, items};
+use trierarch_api::node_problems;
 use trierarch_why::Scope;
 
 use crate::lab::masters::Master;
@@ -93,8 +94,26 @@ fn master_table(masters: &[Master]) -> Markup {
     parts::simple_table(&["Name", "Role", "Term", "Lag in entries"], &rows)
 }
 
+/// Returns whether a node is ready and has a working network.
 fn is_ready(node: &Value) -> bool {
-    condition(node, "Ready")["status"] == "True"
+    let is_true = |kind| condition(node, kind)["status"] == "True";
+    is_true("Ready") && !is_true(node_problems::NETWORK_UNAVAILABLE)
+}
+
+/// Returns the word for the most serious state of a node.
+fn node_status(node: &Value) -> &'static str {
+    let is_true = |kind: &&str| condition(node, kind)["status"] == "True";
+    if !is_true(&"Ready") {
+        return "NotReady";
+    }
+    let problem = [node_problems::NETWORK_UNAVAILABLE, node_problems::DEGRADED]
+        .into_iter()
+        .find(is_true);
+    problem.unwrap_or(if node["spec"]["unschedulable"] == true {
+        "Cordoned"
+    } else {
+        "Ready"
+    })
 }
 
 fn node_table(input: &Input<'_>, mut nodes: Vec<&Value>) -> Markup {
@@ -105,7 +124,7 @@ fn node_table(input: &Input<'_>, mut nodes: Vec<&Value>) -> Markup {
     let metrics: HashMap<&str, &Value> = items(metrics, "items")
         .map(|item| (at(item, "/metadata/name"), item))
         .collect();
-    nodes.sort_by_key(|node| is_ready(node));
+    nodes.sort_by_key(|node| Tone::of_status(node_status(node)));
     let rows = html! {
         @for node in nodes.iter().take(NODES_SHOWN_MAX) {
             (node_row(node, metrics.get(at(node, "/metadata/name")).copied().map(Usage::from_metrics)))
@@ -124,15 +143,10 @@ fn node_row(node: &Value, usage: Option<Usage>) -> Markup {
         at(node, "/metadata/name"),
         Usage::from_quantities(&node["status"]["allocatable"]),
     );
-    let status = match (is_ready(node), node["spec"]["unschedulable"] == true) {
-        (false, _) => "NotReady",
-        (true, true) => "Cordoned",
-        (true, false) => "Ready",
-    };
     html! {
         tr {
             td { a href=(object_link("nodes", "", name)) { (name) } }
-            td { (parts::status(status)) }
+            td { (parts::status(node_status(node))) }
             td { (gauge(usage.map(|usage| usage.cpu_millis), capacity.cpu_millis, show_cpu)) }
             td { (gauge(usage.map(|usage| usage.memory_bytes), capacity.memory_bytes, show_memory)) }
         }
@@ -148,5 +162,32 @@ fn gauge(used: Option<i64>, capacity: i64, show: fn(i64) -> String) -> Markup {
     html! {
         small { (used.map_or("–".to_owned(), show)) " of " (show(capacity)) }
         (parts::bar(tone, used.unwrap_or(0), capacity))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_ready_node_shows_its_other_problems() {
+        let state = |true_conditions: &[&str]| {
+            let conditions = Vec::from_iter(
+                true_conditions
+                    .iter()
+                    .map(|kind| json!({"type": kind, "status": "True"})),
+            );
+            let node = json!({"status": {"conditions": conditions}});
+            (is_ready(&node), node_status(&node), Tone::of_status(node_status(&node)))
+        };
+        assert_eq!(state(&["Ready"]), (true, "Ready", Tone::Ok));
+        assert_eq!(state(&["Ready", "Degraded"]), (true, "Degraded", Tone::Warn));
+        assert_eq!(
+            state(&["Ready", "Degraded", "NetworkUnavailable"]),
+            (false, "NetworkUnavailable", Tone::Bad)
+        );
+        assert_eq!(state(&["Degraded"]), (false, "NotReady", Tone::Bad));
     }
 }

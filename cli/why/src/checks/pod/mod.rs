@@ -55,7 +55,8 @@ pub(super) fn is_crashing(view: &View<'_>, pod: &Item) -> bool {
 fn symptom(view: &View<'_>, pod: &Item) -> String {
     let owner = pod.owner.as_ref().map_or(&pod.uid, |owner| &owner.uid);
     let is_node_down = match view.get("Node", "", &pod.node).found() {
-        Some(node) => !node.is_ready,
+        Some(node) if node.is_ready => node::explains(node, pod).is_some(),
+        Some(_) => true,
         None => !pod.is_ready && pod.is("ContainersReady"),
     };
     if is_node_down {

@@ -10,7 +10,7 @@ use trierarch_api::json::{items, or, str_field};
 
 use super::policy::{self, Clients};
 use super::{certificate, service};
-use crate::checks::{SETTLE_SECONDS, SLOW_SECONDS};
+use crate::checks::{SETTLE_SECONDS, SLOW_SECONDS, node};
 use crate::finding::{Cause, Finding, Fix};
 use crate::fixes::renames;
 use crate::snapshot::item::Item;
@@ -67,6 +67,9 @@ pub(crate) fn check(view: &View<'_>, item: &Item) -> Vec<Finding> {
                 .secrets()
                 .filter_map(|file| missing_file(view, item, file)),
         );
+        if findings.is_empty() && view.is_named(item) {
+            findings = node::check_proxies(view, item);
+        }
     } else {
         findings.extend(check_class(view, item));
     }

@@ -40,17 +40,19 @@ impl Clients {
     }
 }
 
+/// Returns whether a policy applies to a pod of its namespace.
+pub(crate) fn selects(policy: &Item, pod: &Item) -> bool {
+    let selector = policy.selector.get_or_init(|| match policy.spec().get("podSelector") {
+        Some(selector) => LabelSelector::from_json(selector).unwrap_or(LabelSelector::nothing()),
+        None => LabelSelector::everything(),
+    });
+    selector.matches(&pod.labels) && pod.spec()["hostNetwork"] != true
+}
+
 /// Returns the policies that isolate a pod in a direction.
 fn isolating<'a>(view: &View<'a>, pod: &Item, direction: &str) -> Vec<&'a Item> {
-    let applies = |policy: &&Item| {
-        let selector = policy.selector.get_or_init(|| match policy.spec().get("podSelector") {
-            Some(selector) => LabelSelector::from_json(selector).unwrap_or(LabelSelector::nothing()),
-            None => LabelSelector::everything(),
-        });
-        selector.matches(&pod.labels)
-            && texts(policy.spec(), "policyTypes").any(|name| name == direction)
-            && pod.spec()["hostNetwork"] != true
-    };
+    let applies =
+        |policy: &&Item| selects(policy, pod) && texts(policy.spec(), "policyTypes").any(|name| name == direction);
     view.each("NetworkPolicy", &pod.namespace).filter(applies).collect()
 }
 

@@ -448,3 +448,18 @@ fn the_grace_period_comes_from_the_pod_spec() {
     let grace = |spec: Value| spec_grace_seconds(&serde_json::from_value(json!({ "spec": spec })).unwrap());
     assert_eq!((grace(two_containers()), grace(json!({"containers": []}))), (7, 30));
 }
+
+#[test]
+fn the_containers_of_a_disconnected_sandbox_get_their_grace_period() {
+    let disconnected = || {
+        Case::new(json!({"containers": [{"name": "a"}, {"name": "b"}]})).with(|c| {
+            c.record.sandbox.as_mut().unwrap().ready = false;
+            c.live.condemned = ["a", "b"].map(|name| (name.to_owned(), String::new())).into();
+        })
+    };
+    disconnected().exited("a", 143).running("b").check(&["kill b 30"]);
+    disconnected()
+        .exited("a", 143)
+        .exited("b", 143)
+        .check(&["stop sandbox"]);
+}

@@ -1,0 +1,132 @@
+//! Nodes and masters that are alive but cannot do their job, and reports that are incomplete.
+
+use serde_json::{Value, json};
+
+use super::cluster::{Cluster, NOW, POD, WEB, condition, scope};
+use crate::snapshot::{Failure, Query};
+use crate::{Cause, Style, diagnose, render};
+
+fn ready_with(kind: &str, reason: &str, message: &str) -> Value {
+    let problem = json!({"type": kind, "status": "True", "reason": reason, "message": message});
+    json!({"status": {"conditions": [{"type": "Ready", "status": "True"}, problem]}})
+}
+
+fn causes(cluster: &Cluster, target: &str) -> Vec<Cause> {
+    cluster
+        .report(target)
+        .findings
+        .iter()
+        .map(|finding| finding.cause)
+        .collect()
+}
+
+#[test]
+fn a_stale_node_explains_its_pods_and_their_policies() {
+    let mut cluster = Cluster::new();
+    cluster.put(
+        "Node/n1",
+        condition("Ready", "False", "StaleView", "the watch of pods fails"),
+    );
+    cluster.finds(
+        "-A",
+        Cause::NodeStale,
+        &["the watch of pods fails", "ssh 10.0.0.1 sudo trierarch health"],
+    );
+    cluster.finds(WEB, Cause::NodeStale, &["pod/web-1-a -> node/n1"]);
+    cluster.put(
+        "NetworkPolicy/other",
+        json!({"spec": {"podSelector": {"matchLabels": {"app": "db"}}}}),
+    );
+    assert_eq!(causes(&cluster, ""), [Cause::NodeStale]);
+    cluster.put("NetworkPolicy/deny", json!({"spec": {"podSelector": {}}}));
+    assert_eq!(causes(&cluster, ""), [Cause::NodeStale, Cause::PolicyNotEnforced]);
+    cluster.remove("NetworkPolicy/deny").waiting("ContainerCreating", "");
+    cluster.finds("", Cause::NodeStale, &[]);
+}
+
+#[test]
+fn failed_policy_rules_explain_a_waiting_pod_but_not_a_crash() {
+    let mut cluster = Cluster::new();
+    cluster.put(
+        "Node/n1",
+        ready_with("NetworkUnavailable", "PolicyRulesFailed", "nft failed"),
+    );
+    cluster.crashed(1, "Error", None).finds("", Cause::Crashing, &[]);
+    cluster
+        .waiting("ContainerCreating", "")
+        .put(POD, json!({"status": {"phase": "Pending"}}));
+    cluster.finds(
+        "",
+        Cause::NodeNetworkUnavailable,
+        &["cannot enforce network policies", "nft failed"],
+    );
+}
+
+#[test]
+fn a_skipped_object_affects_only_itself() {
+    let mut cluster = Cluster::new();
+    cluster.waiting("ContainerCreating", "");
+    cluster.put(
+        "Node/n1",
+        ready_with("Degraded", "ObjectsSkipped", "cannot decode: pods/other/web-1-a"),
+    );
+    cluster.finds_nothing(WEB);
+    cluster.finds("-A", Cause::NodeDegraded, &["pods/other/web-1-a"]);
+    cluster.put(
+        "Node/n1",
+        ready_with("Degraded", "ObjectsSkipped", "cannot decode: pods/shop/web-1-a"),
+    );
+    cluster.finds(WEB, Cause::NodeDegraded, &["cannot decode some objects"]);
+}
+
+#[test]
+fn the_problems_of_a_lost_node_are_out_of_date() {
+    let mut lost = ready_with("NetworkUnavailable", "RoutesFailed", "");
+    lost["status"]["conditions"][0]["status"] = "Unknown".into();
+    Cluster::new().put("Node/n2", lost).finds("-A", Cause::NodeLost, &[]);
+}
+
+#[test]
+fn a_master_that_responds_but_cannot_serve_is_named() {
+    let mut cluster = Cluster::new();
+    let members = [1, 2, 3].map(|id| json!({"id": id, "role": "Voter", "api_address": format!("10.1.0.{id}:6443")}));
+    cluster
+        .document("/raft", json!({"members": members}))
+        .finds_nothing("-A");
+    let mut snapshot = cluster.snapshot("-A");
+    snapshot.bypassed = Some(("https://10.1.0.4:6443".to_owned(), "it was removed".to_owned()));
+    assert_eq!(
+        diagnose(&snapshot, &scope(""), NOW).findings[0].summary,
+        "the master at https://10.1.0.4:6443 cannot serve: it was removed"
+    );
+    cluster.document("10.1.0.2:6443/readyz", "it lags".into());
+    cluster.finds(
+        "-A",
+        Cause::MasterNotServing,
+        &["master 2 at 10.1.0.2 cannot serve: it lags"],
+    );
+}
+
+#[test]
+fn an_incomplete_report_does_not_claim_success() {
+    let mut cluster = Cluster::new();
+    let text = |report| render(&report, &scope(""), Style::default());
+    assert_eq!(text(cluster.report("")), "No problems found in the namespace shop.\n");
+
+    let mut snapshot = cluster.snapshot("");
+    let failure = Err(Failure::Other("no response".to_owned()));
+    snapshot
+        .responses
+        .insert(Query::List("Service", "shop".to_owned()), failure);
+    assert!(snapshot.has_failed_reads());
+    let report = diagnose(&snapshot, &scope(""), NOW);
+    assert_eq!(json!(report)["incomplete"], true);
+    assert_eq!(
+        text(report),
+        "Could not check everything, so there may be problems in the namespace shop.\n\n\
+         Not checked:\n  services (no response)\n"
+    );
+
+    cluster.forbid(&["services"]);
+    assert!(!text(cluster.report("")).contains("No problems") && !cluster.snapshot("").has_failed_reads());
+}
