@@ -117,6 +117,10 @@ async fn choose_master(client: &Client, list: &str) -> Result<(Snapshot, Client)
     };
     let server = client.current_server();
     if let Some(other) = serving_master(client, list).await {
+        // The first read may only have met an election.
+        if read_first_item(client, list, "").await.is_ok() {
+            return Ok((Snapshot::default(), client.clone()));
+        }
         let snapshot = Snapshot {
             bypassed: Some((server, error.to_string())),
             ..Snapshot::default()

@@ -107,9 +107,9 @@ impl Query {
         let response = match self {
             Self::List(kind, _) => Collection::parse(kind, body).map(Response::List),
             Self::Contents(_) => json().map(|object| Response::Contents(Contents::of(&object))),
-            Self::Text(_) => Ok(Response::Json(String::from_utf8_lossy(body).into())),
+            Self::Text(_) | Self::Readiness(_) => Ok(Response::Json(String::from_utf8_lossy(body).into())),
             Self::Metadata(_) => json().map(without_annotations).map(Response::Json),
-            Self::Json(_) | Self::Sockets(_) | Self::Readiness(_) => json().map(Response::Json),
+            Self::Json(_) | Self::Sockets(_) => json().map(Response::Json),
         };
         response.map_err(|_may_quote_a_secret| Failure::Other("the response has an unknown format".to_owned()))
     }

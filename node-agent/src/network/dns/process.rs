@@ -49,6 +49,7 @@ pub fn run(directory: &Path) -> io::Result<()> {
         drop_capabilities()?;
         // If the agent has exited meanwhile, the next one finds the control socket.
         let _has_exited = starter.send(&()).await;
+        trierarch_runtime::sys::trim_mimalloc();
         let _best_effort = trierarch_runtime::sys::unmap_program();
         let control = Control {
             listener,

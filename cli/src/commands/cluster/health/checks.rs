@@ -160,16 +160,19 @@ pub fn connection(readiness: Result<&Readiness, &Error>, does_any_serve: bool) -
 /// Checks a master that responds, given its `/raft/v1/status`.
 pub fn master(status: &Value, readiness: &Readiness, does_any_serve: bool) -> Outcome {
     let unready = readiness.problem.as_ref().map(|why| format!("it cannot serve: {why}"));
-    if let Some(problem) = unready.as_ref().filter(|why| why.contains("removed")) {
+    let refused = status["refused"]
+        .as_object()
+        .and_then(|peers| peers.values().next())
+        .unwrap_or(&Value::Null);
+    // A removed master learns of its removal when the others refuse it.
+    let own_removal = format!("member {} was removed", status["node_id"]);
+    let removal = unready.as_deref().filter(|why| why.contains("removed"));
+    if let Some(problem) = removal.or(refused.as_str().filter(|why| why.contains(&own_removal))) {
         return Outcome::failure(
             problem,
             "stop this master; on a machine of its own, run trierarch leave --force",
         );
     }
-    let refused = status["refused"]
-        .as_object()
-        .and_then(|peers| peers.values().next())
-        .unwrap_or(&Value::Null);
     let problems = [
         (
             &status["no_quorum"],
