@@ -77,7 +77,7 @@ pub(crate) fn dns_survives_the_agent_and_its_own_process(scenario: &Scenario<'_>
         scenario.wait_for_output(&lookup, &scenario.field(&format!("service {name}"), ".spec.clusterIP")?)
     };
     resolves("first")?;
-    let before = scenario.process("n1", "node-dns")?;
+    let (before, _) = until("the DNS process", TIMEOUT, || scenario.process("n1", "node-dns"))?;
     without_failed_lookups(scenario, || {
         replace(scenario, "agent", || scenario.signal("n1", "agent", Signal::SIGKILL))?;
         resolves("second")
