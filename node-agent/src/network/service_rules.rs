@@ -132,7 +132,7 @@ pub(crate) async fn sync_service_rules(
             }
         };
         tokio::select! {
-            () = table_lost => tracing::warn!("Found the nftables rules removed by another program, loading them again"),
+            () = table_lost => tracing::warn!("Found the nftables rules flushed, loading them again"),
             changed = service_changes.changed() => if changed.is_err() { return },
             changed = slice_changes.changed() => if changed.is_err() { return },
             changed = nodes_changed => if changed.is_err() { return } else { must_decide = true },

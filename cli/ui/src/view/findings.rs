@@ -18,7 +18,9 @@ pub fn report(input: &Input<'_>, report: &Report) -> Markup {
         (pager)
         @for text in report.progress.iter().take(FINDINGS_PER_PAGE) { (parts::notice(Tone::Info, text)) }
         @if !report.unchecked.is_empty() {
-            @if shown.is_empty() { (parts::notice(Tone::Warn, "Not everything could be checked, so there may be problems.")) }
+            @if shown.is_empty() {
+                (parts::notice(Tone::Warn, "Not everything could be checked, so there may be problems."))
+            }
             details.padded.muted open[shown.is_empty()] {
                 summary { "Some checks were not possible" }
                 @for reason in &report.unchecked { p { (reason) } }
