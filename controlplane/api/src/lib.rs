@@ -52,7 +52,9 @@ pub use pki::{signing_request, subject};
 pub use values::problem::{Path, Problem, Problems};
 pub use values::quantity::Quantity;
 pub use values::selector::{FieldSelector, LabelSelector};
-pub use values::{binary, duration, formats, json, matching, meter, names, problem, quantity, schedule, selector};
+pub use values::{
+    binary, duration, formats, json, json_text, matching, meter, names, problem, quantity, schedule, selector,
+};
 
 /// The Kubernetes version that this API implements, as reported by `/version` and in OpenAPI documents.
 pub const VERSION: &str = concat!("v1.37.2+trierarch.", env!("CARGO_PKG_VERSION"));

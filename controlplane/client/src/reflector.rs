@@ -10,9 +10,9 @@ use futures::future::BoxFuture;
 use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use serde_json::value::RawValue;
 use tokio::sync::watch as signal;
 use trierarch_api::Reason;
+use trierarch_api::json_text::ListText;
 
 use crate::client::{Client, Error, Request};
 use crate::failover::Choice;
@@ -30,15 +30,6 @@ pub type Reflected<T> = BTreeMap<(String, String), Arc<T>>;
 
 /// Reduces an object before it is cached.
 type Trim<T> = dyn Fn(&mut T) + Send + Sync;
-
-/// A list whose items are decoded one at a time. As one JSON tree, it would take many times the memory of the cache.
-#[derive(serde::Deserialize)]
-struct List<'a> {
-    #[serde(default)]
-    metadata: Value,
-    #[serde(borrow)]
-    items: Option<Vec<&'a RawValue>>,
-}
 
 struct Shared<T> {
     objects: RwLock<Arc<Reflected<T>>>,
@@ -260,14 +251,16 @@ async fn list<T: DeserializeOwned + Send + Sync>(
     };
     let decode_failure = |error: serde_json::Error| relist_failure(Error::Decode(error.to_string()));
     let response = client.request(Request::get(path)).await.map_err(relist_failure)?;
-    let list: List<'_> = serde_json::from_slice(&response.body).map_err(decode_failure)?;
-    let version = list.metadata["resourceVersion"].as_str().unwrap_or("0").to_owned();
+    // The items are decoded one at a time. As one JSON tree, they would take many times the memory of the cache.
+    let list = ListText::split(&response.body).map_err(decode_failure)?;
+    let metadata: Value = serde_json::from_str(list.metadata).unwrap_or_default();
+    let version = metadata["resourceVersion"].as_str().unwrap_or("0").to_owned();
     let mut objects = Reflected::new();
     tracked.forget_skipped(|_| true);
-    for item in list.items.unwrap_or_default() {
+    for item in list.items {
         insert(
             &mut objects,
-            serde_json::from_str(item.get()).map_err(decode_failure)?,
+            serde_json::from_str(item).map_err(decode_failure)?,
             trim,
             tracked,
         );

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde_json::Value;
-use serde_json::value::RawValue;
 use trierarch_api::Object;
+use trierarch_api::json_text::for_each_member;
 use trierarch_api::selector::LabelSelector;
 
 use crate::cluster::PodId;
@@ -188,13 +188,12 @@ impl PodInfo {
     /// Reads a pod that occupies a node. A new leader reads all of them before it can schedule, so the parts that do not
     /// affect other pods are not parsed.
     pub(crate) fn of_placed(pod: &Object) -> Self {
-        let members: BTreeMap<&str, &RawValue> = serde_json::from_slice(pod.spec_json()).unwrap_or_default();
         let mut value = serde_json::json!({"metadata": {"name": pod.name}, "spec": {}});
-        for (name, json) in members {
+        let _has_no_spec = for_each_member(pod.spec_json(), |name, json| {
             if name != "tolerations" && (name != "volumes" || pod.pod().has_claims) {
-                value["spec"][name] = serde_json::from_str(json.get()).unwrap_or_default();
+                value["spec"][&*name] = serde_json::from_str(json).unwrap_or_default();
             }
-        }
+        });
         Self::read(pod, &value).into_placed()
     }
 

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::OnceLock;
 
 use bytes::Bytes;
-use serde_json::value::RawValue;
 use trierarch_api::LabelSelector;
+use trierarch_api::json_text::ListText;
 
 use super::item::Item;
 
@@ -19,19 +19,12 @@ pub(crate) struct Collection {
     by_label: OnceLock<Index>,
 }
 
-#[derive(serde::Deserialize)]
-struct List<'a> {
-    #[serde(borrow)]
-    items: Option<Vec<&'a RawValue>>,
-}
-
 impl Collection {
     /// Parses the response to a list request. The items share its memory.
     pub(crate) fn parse(kind: &'static str, body: &Bytes) -> serde_json::Result<Self> {
-        let list: List<'_> = serde_json::from_slice(body)?;
         let mut items = Vec::new();
-        for text in list.items.unwrap_or_default() {
-            items.push(Item::parse(kind, body.slice_ref(text.get().as_bytes()))?);
+        for text in ListText::split(body)?.items {
+            items.push(Item::parse(kind, body.slice_ref(text.as_bytes()))?);
         }
         items.sort_by(|a, b| (&a.namespace, &a.name).cmp(&(&b.namespace, &b.name)));
         let mut by_owner = Index::new();

@@ -6,6 +6,7 @@ pub mod duration;
 pub mod formats;
 pub mod json;
 pub(crate) mod json_path;
+pub mod json_text;
 pub mod matching;
 pub mod meter;
 pub mod names;

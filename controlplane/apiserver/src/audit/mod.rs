@@ -5,6 +5,7 @@
 
 mod backend;
 mod event;
+mod event_json;
 pub(crate) mod extra;
 mod file;
 mod notes;
@@ -27,6 +28,7 @@ use trierarch_api::ApiError;
 use self::backend::Backend;
 pub use self::backend::{Delivery, Mode, Sink, SinkError};
 use self::event::Event;
+pub use self::event_json::EventJson;
 pub use self::file::LogFile;
 pub(crate) use self::notes::{Notes, VALIDATION_FAILURE};
 pub use self::policy::{API_VERSION, Policy, PolicyError};

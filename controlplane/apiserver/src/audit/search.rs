@@ -8,8 +8,8 @@ use std::path::Path;
 use flate2::read::GzDecoder;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
-use serde_json::value::RawValue;
 
+use super::event_json::EventJson;
 use super::file::{self, GZIP_SUFFIX, LogFile};
 
 /// The maximum total size of the events that one master returns.
@@ -42,7 +42,7 @@ pub struct Query {
 #[serde(default, rename_all = "camelCase")]
 pub struct Matches {
     /// The events in the order in which they were written.
-    pub events: Vec<Box<RawValue>>,
+    pub events: Vec<EventJson>,
     /// Whether older matching events were left out because of a limit.
     pub has_more: bool,
     /// The number of lines that are not events, such as one that a crash cut short.
@@ -151,7 +151,7 @@ fn prepend(matches: &mut Matches, mut reader: impl BufRead, query: &Query) -> io
     while reader.read_until(b'\n', &mut line)? > 0 && line.ends_with(b"\n") {
         match serde_json::from_slice::<Summary>(&line) {
             Ok(summary) if !query.matches(&summary) => {}
-            Ok(_) => match serde_json::from_slice::<Box<RawValue>>(&line) {
+            Ok(_) => match serde_json::from_slice::<EventJson>(&line) {
                 Ok(event) => {
                     bytes += event.get().len();
                     kept.push_back(event);

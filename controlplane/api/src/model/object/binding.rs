@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Value, json};
 
 use super::{Member, Object, parse_or_null, write_json};
+use crate::values::json_text::for_each_member;
 
 /// Sets the `PodScheduled` condition in a pod's status to true.
 pub fn set_scheduled(status: &mut Value, now: &str) {
@@ -40,9 +40,9 @@ impl Object {
             .members
             .clone()
             .map(|range| range.start as usize..range.end as usize);
-        let mut spec: BTreeMap<&str, &RawValue> = serde_json::from_slice(self.member(Member::Spec)).ok()?;
-        let node = to_raw_value(node).ok()?;
-        if spec.insert("nodeName", &node).is_some()
+        let (node, mut spec) = (Value::from(node).to_string(), BTreeMap::new());
+        for_each_member(self.member(Member::Spec), |name, text| _ = spec.insert(name, text)).ok()?;
+        if spec.insert("nodeName".into(), &node).is_some()
             || spec.contains_key("schedulingGates")
             || self.deletion_timestamp.is_some()
         {
@@ -52,7 +52,13 @@ impl Object {
         set_scheduled(&mut status, now);
         let mut out = Vec::with_capacity(self.stored.len() + 512);
         out.extend_from_slice(self.stored.get(..spec_range.start)?);
-        write_json(&mut out, &spec);
+        for (index, (name, text)) in spec.iter().enumerate() {
+            out.push(if index == 0 { b'{' } else { b',' });
+            write_json(&mut out, name);
+            out.push(b':');
+            out.extend_from_slice(text.as_bytes());
+        }
+        out.push(b'}');
         // For a pod without a status, this range is invalid and the function returns `None`.
         out.extend_from_slice(self.stored.get(spec_range.end..status_range.start)?);
         write_json(&mut out, &status);

@@ -14,7 +14,6 @@ use parking_lot::RwLock;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use serde_json::value::RawValue;
 
 pub use self::binding::set_scheduled;
 pub use self::outline::PodOutline;
@@ -22,6 +21,7 @@ pub use self::tree::evict_unused_values;
 use self::tree::{CachedValue, VALUE_CACHE};
 pub use crate::deprecated::object::*;
 use crate::model::kind::{GroupResource, Kind, with_valid_pointer};
+use crate::values::json_text::for_each_member;
 use crate::values::selector::LabelBloomFilter;
 
 /// An object's `metadata.uid`.
@@ -126,16 +126,6 @@ struct HotMetadata {
     finalizers: Option<Vec<String>>,
 }
 
-#[derive(Deserialize)]
-struct Members<'a> {
-    #[serde(borrow)]
-    metadata: Option<&'a RawValue>,
-    #[serde(borrow)]
-    spec: Option<&'a RawValue>,
-    #[serde(borrow)]
-    status: Option<&'a RawValue>,
-}
-
 #[derive(Clone, Copy)]
 enum Member {
     Metadata,
@@ -190,12 +180,18 @@ impl Object {
     /// # Errors
     /// Returns [`DecodeError`] if the bytes are not a JSON object or its metadata has the wrong types.
     pub fn decode(kind: Arc<Kind>, stored: Bytes, split: u32, revision: u64) -> Result<Self, DecodeError> {
-        let Members { metadata, spec, status } = serde_json::from_slice(&stored)?;
-        let texts = [metadata, spec, status].map(|member| member.map_or("", RawValue::get));
-        let metadata: HotMetadata = metadata
-            .map(|text| serde_json::from_str(text.get()))
-            .transpose()?
-            .unwrap_or_default();
+        let mut texts = [""; 3];
+        for_each_member(&stored, |name, text| match &*name {
+            _ if text == "null" => {}
+            "metadata" => texts[Member::Metadata as usize] = text,
+            "spec" => texts[Member::Spec as usize] = text,
+            "status" => texts[Member::Status as usize] = text,
+            _ => {}
+        })?;
+        let metadata = match texts[Member::Metadata as usize] {
+            "" => HotMetadata::default(),
+            text => serde_json::from_str(text)?,
+        };
         let labels = metadata.labels.unwrap_or_default();
         let pod = kind.is_pods().then(|| Box::new(PodOutline::read(texts[1], texts[2])));
         let members = texts.map(|text| range_in(&stored, text));
@@ -552,5 +548,26 @@ mod tests {
         );
         let node = ObjectKey::new(GroupResource::new("", "nodes"), "", "n1");
         assert_eq!(ObjectKey::parse(&node.to_bytes()), Some(node));
+    }
+
+    /// This fails if any crate turns on the feature `raw_value` or `arbitrary_precision` of serde_json.
+    #[test]
+    fn keys_that_libraries_reserve_are_plain_text() {
+        let kind = Arc::new(Kind::namespaced("", "v1", "Pod", "pods", "pod"));
+        for key in [
+            "$serde_json::private::RawValue",
+            "$serde_json::private::Number",
+            "$__toml_private_datetime",
+            "!tag",
+            "<<",
+        ] {
+            let spec = json!({"containers": [], "volumes": [{"name": "v", "csi": {"driver": "d", "volumeAttributes": {key: "1"}}}]});
+            let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"resourceVersion": "7"}, "spec": spec});
+            let object = Object::from_value(Arc::clone(&kind), &pod, 7).unwrap();
+            assert_eq!(*object.value(), pod, "{key}");
+            assert_eq!(crate::decode::parse(&object.json()).unwrap().0, pod, "{key}");
+            assert_eq!(crate::decode::parse_yaml(&object.json(), "").unwrap(), pod, "{key}");
+            assert_eq!(serde_json::from_value::<Value>(pod.clone()).unwrap(), pod, "{key}");
+        }
     }
 }

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde::Serialize;
-use serde_json::value::{RawValue, to_raw_value};
 use trierarch_api::{ApiError, Kind, Object, ObjectKey};
 use trierarch_raft::Revision;
 
@@ -56,7 +55,13 @@ struct Item {
     change: &'static str,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     recreated: bool,
-    object: Option<Box<RawValue>>,
+    object: Option<ServedObject>,
+}
+
+/// An object in the version of `kind`. It is parsed only while it is serialized, which limits the memory of a page.
+struct ServedObject {
+    kind: Arc<Kind>,
+    object: Arc<Object>,
 }
 
 /// Returns whether a request asks for history.
@@ -170,7 +175,10 @@ fn timestamp(unix_ms: i64) -> Option<Timestamp> {
 
 async fn item(server: &Arc<ApiServer>, kind: &Arc<Kind>, entry: Entry) -> Result<Item, ApiError> {
     let object = match entry.object {
-        Some(stored) => Some(encode(kind, &*versions::object(server, kind, stored).await?)?),
+        Some(stored) => Some(ServedObject {
+            kind: Arc::clone(kind),
+            object: versions::object(server, kind, stored).await?,
+        }),
         None => None,
     };
     Ok(Item {
@@ -183,9 +191,12 @@ async fn item(server: &Arc<ApiServer>, kind: &Arc<Kind>, entry: Entry) -> Result
     })
 }
 
-fn encode(kind: &Kind, object: &Object) -> Result<Box<RawValue>, ApiError> {
-    let mut value = Arc::unwrap_or_clone(object.value_without_caching());
-    convert::convert(&object.kind, kind, &mut value);
-    (value["apiVersion"], value["kind"]) = (kind.api_version().into(), kind.kind.as_ref().into());
-    to_raw_value(&value).map_err(ApiError::internal)
+impl Serialize for ServedObject {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Self { kind, object } = self;
+        let mut value = Arc::unwrap_or_clone(object.value_without_caching());
+        convert::convert(&object.kind, kind, &mut value);
+        (value["apiVersion"], value["kind"]) = (kind.api_version().into(), kind.kind.as_ref().into());
+        value.serialize(serializer)
+    }
 }
