@@ -63,7 +63,7 @@ impl<'a> Attempt<'a> {
         kind.fill(&mut object);
         // This comes first, because the next step removes some of these fields.
         if !server.is_bare() {
-            for warning in ignored_fields::warnings(kind, &object, &Value::Null) {
+            for warning in ignored_fields::warnings_in(snapshot, kind, &object, &Value::Null) {
                 ctx.warn(warning);
             }
         }
@@ -162,7 +162,7 @@ impl<'a> Attempt<'a> {
             super::pod_admission::tolerations(&mut new, server.settings.toleration_seconds);
         }
         if sub != Some(Subresource::Status) && !server.is_bare() {
-            for warning in ignored_fields::warnings(kind, &new, &old_value) {
+            for warning in ignored_fields::warnings_in(snapshot, kind, &new, &old_value) {
                 ctx.warn(warning);
             }
         }

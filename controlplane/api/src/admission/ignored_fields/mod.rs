@@ -6,8 +6,10 @@ mod tests;
 
 use serde_json::Value;
 
+use crate::address_range::AddressRange;
 use crate::model::kind::Kind;
 use crate::model::schema::{self, Schema, Type};
+use crate::model::snapshot::Snapshot;
 
 /// The maximum number of warnings for one object.
 const WARNINGS_MAX: usize = 32;
@@ -25,12 +27,26 @@ enum Step<'a> {
 struct Search<'a> {
     path: Vec<Step<'a>>,
     warnings: Vec<String>,
+    /// The cluster's objects, if they are known.
+    cluster: Option<&'a dyn Snapshot>,
 }
 
 /// Returns a warning for each field without effect in `object`. A spec or template that is the same as in `old` is
 /// skipped. Pass null as `old` for a new object.
 pub fn warnings(kind: &Kind, object: &Value, old: &Value) -> Vec<String> {
-    let mut search = Search::default();
+    search(kind, object, old, None)
+}
+
+/// Like [`warnings`], but without those for fields that the settings in `cluster` give an effect.
+pub fn warnings_in(cluster: &dyn Snapshot, kind: &Kind, object: &Value, old: &Value) -> Vec<String> {
+    search(kind, object, old, Some(cluster))
+}
+
+fn search(kind: &Kind, object: &Value, old: &Value, cluster: Option<&dyn Snapshot>) -> Vec<String> {
+    let mut search = Search {
+        cluster,
+        ..Search::default()
+    };
     if kind.custom.is_none() && matches!(&*kind.group, "" | "apps" | "batch" | "storage.k8s.io") {
         for name in PARTS.into_iter().filter(|name| object[name] != old[name]) {
             search.visit_field(&schema::of(kind), name, &object[name], object);
@@ -46,7 +62,10 @@ impl<'a> Search<'a> {
         }
         self.path.push(Step::Field(name));
         if let Some(reason) = table::reason(schema.short_name(), name, parent) {
-            self.warn(reason);
+            let has_range = |cluster| !AddressRange::of(cluster).is_empty();
+            if name != "loadBalancerIP" || !self.cluster.is_some_and(has_range) {
+                self.warn(reason);
+            }
         } else if (value.is_object() || value.is_array())
             && let Some(field) = schema.field(name)
         {

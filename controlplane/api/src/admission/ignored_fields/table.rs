@@ -56,7 +56,7 @@ pub(super) fn reason(type_name: &str, field: &str, parent: &Value) -> Option<&'s
             "implement this field, which Kubernetes also disables by default"
         }
         ("ServiceSpec", "loadBalancerIP") if !has(parent, "loadBalancerClass") => {
-            "assign a requested address by itself; the built-in load balancer uses the nodes' addresses"
+            "assign a requested address without --load-balancer-range; the built-in load balancer uses the nodes' addresses"
         }
         ("StorageClass", "parameters") if parent["provisioner"] == crate::volumes::BUILT_IN => {
             "use parameters for its built-in provisioner"

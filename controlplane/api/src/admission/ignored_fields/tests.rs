@@ -1,11 +1,12 @@
 //! Checks that every field is accounted for, and that the warnings reach all places where a field can occur.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use serde_json::json;
 
 use super::*;
-use crate::Registry;
+use crate::{GroupResource, IndexTerm, Object, Registry};
 
 const ROOT_TYPES: [&str; 7] = [
     "core.v1.PodSpec",
@@ -91,4 +92,35 @@ fn an_address_for_another_load_balancer_has_no_warning() {
 fn the_number_of_warnings_is_limited() {
     let pod = json!({"spec": {"volumes": vec![json!({"fc": {"lun": 0}}); 1000]}});
     assert_eq!(warned_paths("v1", "Pod", &pod, &Value::Null).len(), WARNINGS_MAX);
+}
+
+/// A cluster whose only object is the Service that stores its range of floating addresses.
+struct WithRange(&'static str);
+
+impl Snapshot for WithRange {
+    fn revision(&self) -> u64 {
+        1
+    }
+
+    fn get(&self, resource: &GroupResource, _: &str, _: &str) -> Option<Arc<Object>> {
+        let service = self.0.parse::<AddressRange>().unwrap().to_service();
+        let kind = Registry::with_builtins().by_storage(resource)?;
+        Object::from_value(kind, &service, 1).ok().map(Arc::new)
+    }
+
+    fn list(&self, _: &GroupResource, _: Option<&str>) -> Vec<Arc<Object>> {
+        Vec::new()
+    }
+
+    fn by_term(&self, _: &GroupResource, _: Option<&str>, _: &IndexTerm) -> Vec<Arc<Object>> {
+        Vec::new()
+    }
+}
+
+#[test]
+fn a_requested_address_has_a_warning_only_without_a_range() {
+    let kind = Registry::with_builtins().by_kind("v1", "Service").unwrap();
+    let service = json!({"spec": {"loadBalancerIP": "192.0.2.1"}});
+    let count = |range| warnings_in(&WithRange(range), &kind, &service, &Value::Null).len();
+    assert_eq!([count("none"), count("192.0.2.0/28")], [1, 0]);
 }
