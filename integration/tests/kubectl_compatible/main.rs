@@ -14,7 +14,7 @@
 mod copies;
 mod fallback;
 
-use std::io::Write as _;
+use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 
@@ -413,6 +413,20 @@ fn main() -> ExitCode {
         let (real, ours) = (shape(world.run(&world.real, &[], line)?), shape(world.run(&world.ours, &[], line)?));
         ensure!(real == ours, "kubectl {line}\n  real: {real:?}\n  ours: {ours:?}");
     }
+    Ok(())
+})
+.step("a_raw_watch_is_printed_while_it_is_open", |world| {
+    let mut child = Command::new(&world.ours)
+        .args(["kubectl", "get", "--raw", "/api/v1/namespaces?watch=true", "--request-timeout=60s"])
+        .env("KUBECONFIG", &world.kubeconfig)
+        .stdout(Stdio::piped())
+        .spawn()?;
+    let (mut line, stdout) = (String::new(), child.stdout.take().context("the output is piped")?);
+    let mut reader = BufReader::new(stdout);
+    reader.read_line(&mut line)?;
+    child.kill()?;
+    child.wait()?;
+    ensure!(line.contains("ADDED"), "got {line:?}");
     Ok(())
 })
 .step("missing_features_run_in_the_real_kubectl", fallback::check)

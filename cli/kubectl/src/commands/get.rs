@@ -149,8 +149,7 @@ impl Args {
 pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     args.validate()?;
     if let Some(path) = &args.raw {
-        let response = session.send(Request::get(path.clone())).await?;
-        return emit_bytes(&response.body);
+        return print_raw(session, path).await;
     }
     let printer = args.output.printer()?;
     let discovery = session.discovery().await?;
@@ -170,6 +169,31 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
         Some(printer) => print_objects(session, &args, wanted, &printer, &filter).await,
         None => print_tables(session, &args, wanted, &filter).await,
     }
+}
+
+/// Prints a response as it arrives, because that of a watch or a followed log may never end.
+async fn print_raw(session: &Session, path: &str) -> anyhow::Result<()> {
+    if !may_stream(path) {
+        return emit_bytes(&session.send(Request::get(path)).await?.body);
+    }
+    let request = Request {
+        timeout: session.request_timeout(),
+        ..Request::get(path)
+    };
+    let mut body = session.stream(request).await?;
+    while let Some(chunk) = body.next().await {
+        emit_bytes(&chunk?)?;
+    }
+    Ok(())
+}
+
+/// Returns whether the response to a raw request may be a stream.
+fn may_stream(target: &str) -> bool {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let mut parameters = query.split('&').filter_map(|parameter| parameter.split('=').next());
+    path.starts_with("/raft/v1/events")
+        || path.split('/').any(|segment| matches!(segment, "watch" | "proxy"))
+        || parameters.any(|name| matches!(name, "watch" | "follow"))
 }
 
 fn api_path(args: &Args, wanted: &ObjectSelection) -> String {
