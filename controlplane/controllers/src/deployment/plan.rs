@@ -78,11 +78,13 @@ pub(super) fn plan_in_state(
             .map(|(_, set)| set)
             .collect(),
     };
-    let mut status_inputs = StatusInputs::default();
+    let mut status_inputs = StatusInputs {
+        scale_to_zero: state,
+        ..StatusInputs::default()
+    };
     if deployment.deletion_timestamp.is_none() {
         decide(rollout, &sets, wanted, &mut plan, &mut status_inputs);
     }
-    status_inputs.scale_to_zero = state;
     status_inputs.failure = failure.map(|failure| failure.message.clone());
     let (status, requeue_after) = status::status(rollout, &sets, wanted, &status_inputs, now);
     if let Some(delay) = requeue_after {
@@ -112,6 +114,11 @@ fn decide(rollout: &Rollout, sets: &SplitSets<'_>, wanted: Desired, plan: &mut P
         }
         status_inputs.revision = new.annotation(REVISION);
         status_inputs.new_set_exists = true;
+    }
+    // A request must not start pods next to those that are still shutting down.
+    let is_waking = status_inputs.scale_to_zero.is_some() && sets.total() == 0 && wanted.replicas > 0;
+    if recreate && is_waking && sets.all().any(|set| set.actual > 0 || set.living_pods > 0) {
+        return;
     }
     if paused || is_scaling(sets, wanted) {
         status_inputs.syncing_only = true;

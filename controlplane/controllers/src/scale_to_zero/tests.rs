@@ -251,3 +251,26 @@ fn a_service_or_a_report_wakes_only_the_selected_deployments() {
         assert_eq!(keys.len(), woken);
     }
 }
+
+#[test]
+fn a_request_waits_for_a_terminating_pod_only_with_the_recreate_strategy() {
+    for (strategy, pods) in [("Recreate", 1), ("RollingUpdate", 2)] {
+        let mut simulation = Simulation::new();
+        let cluster = Arc::clone(&simulation.controllers[0].cluster);
+        let patch = json!({"spec": {"strategy": {"type": strategy, "rollingUpdate": null}}});
+        simulation.controllers[0].edit(&simulation.deployment, patch);
+        assert!(simulation.reaches(ACTIVE, 1, &[]));
+        // A pod on a node remains after its deletion.
+        let old = cluster.list(&PODS)[0].key();
+        cluster.change(&old, |pod| pod["spec"]["nodeName"] = "n0".into());
+        assert!(simulation.reaches(IDLE, 1, &[]));
+        (0..STEPS * 3).for_each(|step| simulation.step(step % STEPS));
+        assert!(cluster.list(&PODS)[0].deletion_timestamp.is_some());
+
+        simulation.nodes[0].is_holding = true;
+        (0..STEPS * 50).for_each(|step| simulation.step(step % STEPS));
+        assert_eq!(cluster.list(&PODS).len(), pods, "{strategy}");
+        cluster.remove(&old);
+        assert!(simulation.reaches(ACTIVE, 1, &[]), "{strategy}");
+    }
+}
