@@ -2,8 +2,9 @@
 //! the API server, but has no admission control. Objects that plans write are strictly decoded, defaulted and validated
 //! by the rules of their kind. Objects that a test adds are only defaulted.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use async_trait::async_trait;
 use jiff::Timestamp;
@@ -27,17 +28,25 @@ const SUBSCRIBER_BUFFER: usize = 1024;
 pub struct FakeView {
     objects: BTreeMap<ObjectKey, Arc<Object>>,
     revision: u64,
+    /// The objects that exist, but are not in `objects` because they cannot be read.
+    unreadable: BTreeSet<ObjectKey>,
+    has_failed_read: Arc<AtomicBool>,
 }
 
 impl Snapshot for FakeView {
+    fn has_failed_read(&self) -> bool {
+        self.has_failed_read.load(Ordering::Relaxed)
+    }
+
     fn revision(&self) -> u64 {
         self.revision
     }
 
     fn get(&self, resource: &GroupResource, namespace: &str, name: &str) -> Option<Arc<Object>> {
-        self.objects
-            .get(&ObjectKey::new(resource.clone(), namespace, name))
-            .cloned()
+        let key = ObjectKey::new(resource.clone(), namespace, name);
+        self.has_failed_read
+            .fetch_or(self.unreadable.contains(&key), Ordering::Relaxed);
+        self.objects.get(&key).cloned()
     }
 
     fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Object>> {
@@ -155,6 +164,14 @@ impl FakeCluster {
     /// Returns a snapshot of the current objects.
     pub fn view(&self) -> FakeView {
         self.state.lock().view.clone()
+    }
+
+    /// Makes lookups of an object fail, as if its encryption key were unavailable.
+    #[cfg(test)]
+    pub(crate) fn make_unreadable(&self, key: &ObjectKey) {
+        let view = &mut self.state.lock().view;
+        view.objects.remove(key);
+        view.unreadable.insert(key.clone());
     }
 
     /// Removes and returns the reports that plans have recorded through [`FakeCluster::apply`].
@@ -595,7 +612,10 @@ fn merge_patch(target: &mut Value, patch: &Value) {
 #[async_trait]
 impl Cluster for FakeCluster {
     fn snapshot(&self) -> Arc<dyn Snapshot> {
-        Arc::new(self.view())
+        Arc::new(FakeView {
+            has_failed_read: Arc::default(),
+            ..self.view()
+        })
     }
 
     fn registry(&self) -> Arc<Registry> {

@@ -14,6 +14,7 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::{GroupResource, IndexTerm, LabelSelector, Object, Snapshot};
 
 use crate::resources::{DEPLOYMENTS, NODES, PODS, REPLICA_SETS, SERVICES};
+use crate::runner::isolate;
 use crate::{endpoint_slice, scale_to_zero, service_pods};
 
 const RESOURCES: [GroupResource; 5] = [PODS, REPLICA_SETS, DEPLOYMENTS, SERVICES, NODES];
@@ -69,7 +70,13 @@ impl Index {
     }
 
     fn update(&mut self, resource: &GroupResource, old: Option<&Object>, new: Option<&Object>) {
-        let [before, after] = [old, new].map(|version| version.map_or_else(Vec::new, |one| self.tags(resource, one)));
+        let [before, after] = [old, new].map(|version| {
+            let mut tags = Vec::new();
+            if let Some(object) = version {
+                isolate("index", version, || tags = self.tags(resource, object));
+            }
+            tags
+        });
         let Some(object) = new.or(old).filter(|_| before != after) else {
             return;
         };

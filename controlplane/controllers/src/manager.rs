@@ -13,7 +13,7 @@ use crate::clock::Clock;
 use crate::cluster::{Cluster, Notice};
 use crate::events::Recorders;
 use crate::index::Index;
-use crate::runner::{Controller, Runner, Running, SharedQueue, Stop};
+use crate::runner::{Controller, Runner, Running, SharedQueue, Stop, isolate};
 
 /// The maximum number of changes that are dispatched with one snapshot.
 const NOTICE_BATCH_MAX: usize = 2048;
@@ -183,7 +183,10 @@ fn dispatch_batch(snapshot: &dyn Snapshot, index: &mut Index, running: &[Running
                     .filter(|key| running.queue.0.lock().may_have_timer(key))
                     .cloned(),
             );
-            running.controller.wake(&change, &view, &mut keys);
+            let object = change.new.as_deref().or(change.old.as_deref());
+            isolate(running.controller.name(), object, || {
+                running.controller.wake(&change, &view, &mut keys)
+            });
             running.wake(keys);
         }
     }
@@ -351,10 +354,12 @@ mod tests {
 
         fn wake(
             &self,
-            _: &trierarch_api::snapshot::Change,
+            change: &trierarch_api::snapshot::Change,
             _: &dyn trierarch_api::Snapshot,
-            _: &mut Vec<trierarch_api::ObjectKey>,
+            keys: &mut Vec<trierarch_api::ObjectKey>,
         ) {
+            keys.extend(change.new.as_ref().map(|map| map.key()));
+            assert!(keys.iter().all(|key| key.name != "poison"), "poison");
         }
 
         fn decide(&self, key: &trierarch_api::ObjectKey, context: &crate::runner::Context<'_>) -> crate::action::Plan {
@@ -387,7 +392,34 @@ mod tests {
             cluster.list(&CONFIG_MAPS).iter().all(|map| !map.labels.is_empty())
         })
         .await;
+        // The dispatcher meets the change of "poison" first.
+        cluster.add(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "later"}}));
+        wait_until(&cluster, "a later change is dispatched", |cluster| {
+            cluster.list(&CONFIG_MAPS).iter().all(|map| !map.labels.is_empty())
+        })
+        .await;
         handle.stop().await;
+    }
+
+    #[actix::test]
+    async fn the_dependents_of_an_unreadable_owner_are_kept() {
+        let cluster = FakeCluster::new();
+        let owner = cluster.add(json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "owner"}}));
+        let add_dependent = |name: &str, owner_name: &str| {
+            let reference = json!({"apiVersion": "v1", "kind": "Secret", "name": owner_name, "uid": owner.uid.0});
+            let metadata = json!({"name": name, "ownerReferences": [reference]});
+            cluster.add(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata}));
+        };
+        add_dependent("kept", "owner");
+        add_dependent("orphan", "deleted");
+        cluster.make_unreadable(&owner.key());
+        let as_cluster = Arc::clone(&cluster) as Arc<dyn Cluster>;
+        let handle = Manager::start(as_cluster, crate::clock::system(), Config::default()).await;
+        // The garbage collector takes its keys in order.
+        let exists = |cluster: &FakeCluster, name| cluster.get(&CONFIG_MAPS, "default", name).is_some();
+        wait_until(&cluster, "the orphan is deleted", |cluster| !exists(cluster, "orphan")).await;
+        handle.stop().await;
+        assert!(exists(&cluster, "kept"));
     }
 
     /// A controller that requeues each ConfigMap after a fixed delay, and ignores all changes.

@@ -153,6 +153,8 @@ impl Runner {
                 failure: self.failures.get(&key),
             };
             match catch_unwind(AssertUnwindSafe(|| self.controller.decide(&key, &context))) {
+                // The plan takes an object that cannot be read for deleted. The reader has reported that object.
+                Ok(_) if snapshot.has_failed_read() => self.retry_later(key, now),
                 Ok(plan) => {
                     if plan.is_empty() && plan.requeue_after.is_none() {
                         self.cancel_timer_if_deleted(&key, &context);
@@ -161,21 +163,14 @@ impl Runner {
                     self.start(key, plan, throttled_until, ctx);
                 }
                 Err(panic) => {
-                    let text = panic
-                        .downcast_ref::<String>()
-                        .map(String::as_str)
-                        .or_else(|| panic.downcast_ref::<&str>().copied())
-                        .unwrap_or("unknown");
                     tracing::error!(
                         controller = self.controller.name(),
                         namespace = key.namespace,
                         name = key.name,
-                        error = text,
+                        error = panic_text(&*panic),
                         "Reconciliation panicked"
                     );
-                    let mut queue = self.queue.0.lock();
-                    queue.add_backed_off(key.clone(), now);
-                    queue.done(&key);
+                    self.retry_later(key, now);
                 }
             }
         }
@@ -184,6 +179,12 @@ impl Runner {
         if self.in_flight < IN_FLIGHT_MAX {
             self.set_timer(ctx);
         }
+    }
+
+    fn retry_later(&self, key: ObjectKey, now: Timestamp) {
+        let mut queue = self.queue.0.lock();
+        queue.add_backed_off(key.clone(), now);
+        queue.done(&key);
     }
 
     /// Cancels the timer of a deleted object. The timer could otherwise remain for days.
@@ -303,6 +304,25 @@ impl Handler<Stop> for Runner {
     }
 }
 
+/// Runs a step of the dispatcher, which all controllers share, and logs its panic instead of passing it on.
+pub(crate) fn isolate(controller: &str, object: Option<&Object>, step: impl FnOnce()) {
+    if let Err(panic) = catch_unwind(AssertUnwindSafe(step)) {
+        tracing::error!(
+            controller,
+            kind = object.map(|object| &*object.kind.kind),
+            namespace = object.map(|object| &*object.namespace),
+            name = object.map(|object| &*object.name),
+            error = panic_text(&*panic),
+            "Finding the objects to reconcile panicked"
+        );
+    }
+}
+
+fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
+    let owned = panic.downcast_ref::<String>().map(String::as_str);
+    owned.or_else(|| panic.downcast_ref().copied()).unwrap_or("unknown")
+}
+
 /// The dispatcher's handle to a running controller.
 #[derive(Clone)]
 pub(crate) struct Running {
@@ -330,7 +350,8 @@ impl Running {
 
     /// Queues all keys of the controller, behind those of changes.
     pub(crate) fn resync(&self, view: &dyn Snapshot) {
-        let mut keys = self.controller.all(view);
+        let mut keys = Vec::new();
+        isolate(self.controller.name(), None, || keys = self.controller.all(view));
         let mut queue = self.queue.0.lock();
         // The deletions of these objects may be among the dropped changes.
         keys.extend(queue.keys_with_timers());

@@ -66,6 +66,11 @@ pub trait Snapshot: Send + Sync {
     fn attached_index(&self) -> Option<&dyn std::any::Any> {
         None
     }
+    /// Returns whether a lookup in this snapshot has omitted an object that exists but cannot be read. A decision that
+    /// is based on such a lookup would take the object for deleted, and must be discarded.
+    fn has_failed_read(&self) -> bool {
+        false
+    }
     /// Returns the objects of all resources that are indexed under `term`.
     fn all_by_term(&self, registry: &Registry, term: &IndexTerm) -> Vec<Arc<Object>> {
         registry
