@@ -18,7 +18,7 @@ use trierarch_api::ApiError;
 use trierarch_api::status::Reason;
 
 use crate::cluster::{Notice, SchedulerCluster};
-use crate::core::{Config, Core, Effect};
+use crate::core::{Config, Core, Effect, isolate};
 use crate::metrics::Metrics;
 use crate::pod::PodInfo;
 use crate::writers::Writers;
@@ -35,8 +35,10 @@ const NOTICE_BATCH_MAX: usize = 256;
 /// hundred victims.
 const CONCURRENT_EVICTIONS_MAX: usize = 8;
 
-/// The delay after a panic, because the pod that caused it is likely to cause it again.
+/// The delay after a panic that cannot be attributed to a pod.
 const PANIC_PAUSE: Duration = Duration::from_secs(1);
+/// The time after which a pod whose scheduling panicked is tried again. The cause may have been another object.
+const SET_ASIDE_TIME: Duration = Duration::from_secs(60);
 
 /// The latest result of [`Core::live_objects`], for other threads.
 type LiveObjects = Arc<Mutex<[(&'static str, usize); 4]>>;
@@ -122,17 +124,41 @@ impl Scheduler {
                     self.set_timer(ctx);
                     return;
                 }
-                Err(_) => {
-                    // The state may be inconsistent, so rebuild it from a snapshot.
-                    tracing::error!("Scheduling decision panicked");
-                    self.core.resync(&*self.cluster.snapshot(), now);
-                    self.schedule_drive(PANIC_PAUSE, ctx);
-                    return;
-                }
+                Err(_) => return self.recover(now, ctx),
             };
             self.perform(effect, now, ctx);
         }
         self.schedule_drive(Duration::ZERO, ctx);
+    }
+
+    /// Continues after a decision has panicked, without the pod that it was about.
+    fn recover(&mut self, now: Timestamp, ctx: &mut Context<Self>) {
+        let pod = self.core.set_aside_last();
+        // The state may be inconsistent, so rebuild it from a snapshot.
+        self.core.resync(&*self.cluster.snapshot(), now);
+        let Some(pod) = pod else {
+            tracing::error!("Scheduling decision panicked");
+            return self.schedule_drive(PANIC_PAUSE, ctx);
+        };
+        tracing::error!(
+            namespace = pod.id.namespace,
+            pod = pod.id.name,
+            "Scheduling decision panicked"
+        );
+        let refusal = Effect::Refuse {
+            pod,
+            message: "The scheduler encountered an internal error with this pod: see the leader's log.".to_owned(),
+            nominate: None,
+            victims: Vec::new(),
+        };
+        self.perform(refusal, now, ctx);
+        self.schedule_drive(Duration::ZERO, ctx);
+        ctx.run_later(SET_ASIDE_TIME, |actor, ctx| {
+            if actor.core.readmit() {
+                actor.core.resync(&*actor.cluster.snapshot(), (actor.clock)());
+                actor.drive(ctx);
+            }
+        });
     }
 
     /// Schedules the next call of `drive`, so that changes and write results are handled first.
@@ -278,7 +304,12 @@ impl StreamHandler<Vec<Notice>> for Scheduler {
         let now = (self.clock)();
         for notice in notices {
             match notice {
-                Notice::Changed(change) => self.core.changed(&change, now),
+                Notice::Changed(change) => {
+                    let object = change.new.as_ref().or(change.old.as_ref());
+                    if object.is_some_and(|object| !isolate(object, || self.core.changed(&change, now))) {
+                        self.core.resync(&*self.cluster.snapshot(), now);
+                    }
+                }
                 Notice::Resync => self.core.resync(&*self.cluster.snapshot(), now),
             }
         }

@@ -1,7 +1,8 @@
 //! The scheduler's logic, without I/O: it receives changes, selects nodes, assumes the placements, and returns the
 //! writes to perform.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use jiff::Timestamp;
@@ -83,6 +84,10 @@ pub struct Core {
     /// Whether [`PodInfo::labels`] of placed pods is filled in for callers of [`Core::nodes`].
     copies_labels: bool,
     shortfall: Option<String>,
+    /// The pod of the last call of [`Core::next`].
+    last_tried: Option<Arc<PodInfo>>,
+    /// The UIDs of the pending pods that are left out of the queue, because scheduling them panicked.
+    set_aside: HashSet<String>,
 }
 
 impl Core {
@@ -101,6 +106,8 @@ impl Core {
             pods_with_claims: BTreeMap::new(),
             copies_labels: true,
             shortfall: None,
+            last_tried: None,
+            set_aside: HashSet::new(),
         }
     }
 
@@ -119,27 +126,39 @@ impl Core {
         self.volumes = Volumes::default();
         self.pods_with_claims.clear();
         for object in Volumes::RESOURCES.iter().flat_map(|resource| view.list(resource, None)) {
-            self.volumes.set(object.key(), Some(object));
+            isolate(&object, || self.volumes.set(object.key(), Some(Arc::clone(&object))));
         }
         for namespace in view.list(&NAMESPACES, None) {
             self.nodes.set_namespace(&namespace.name, Some(Arc::clone(&namespace)));
         }
         for budget in view.list(&BUDGETS, None) {
-            self.nodes.budgets.set(&budget);
+            isolate(&budget, || self.nodes.budgets.set(&budget));
         }
         for node in view.list(&NODES, None) {
-            self.nodes.set_node(&node);
+            isolate(&node, || self.nodes.set_node(&node));
         }
         let (assumed, nominated) = (std::mem::take(&mut self.assumed), std::mem::take(&mut self.nominated));
         for pod in view.list(&PODS, None) {
             match assumed.get(&pod.uid.0) {
                 Some(info) if info.node.is_some() && pod.pod().node.is_empty() => self.assume(Arc::clone(info)),
-                _ => self.pod_changed(None, Some(&pod), now),
+                _ => _ = isolate(&pod, || self.pod_changed(None, Some(&pod), now)),
             }
         }
         for (node, pod) in nominated.into_all().filter(|(_, pod)| self.queue.contains(&pod.id.uid)) {
             self.nominated.insert(node, pod, &mut self.nodes);
         }
+    }
+
+    /// Leaves the pod of the last call of [`Core::next`] out of the queue from the next resync on, and returns it.
+    pub(crate) fn set_aside_last(&mut self) -> Option<Arc<PodInfo>> {
+        self.last_tried
+            .take()
+            .inspect(|pod| _ = self.set_aside.insert(pod.id.uid.clone()))
+    }
+
+    /// Lets the next resync queue the pods that were set aside. Returns whether there were any.
+    pub(crate) fn readmit(&mut self) -> bool {
+        !std::mem::take(&mut self.set_aside).is_empty()
     }
 
     /// Applies a change of one object.
@@ -211,7 +230,10 @@ impl Core {
             self.remove_pod(pod, now);
         } else if !summary.node.is_empty() {
             self.placed_pod_changed(old_version, pod, now);
-        } else if summary.scheduler == self.config.scheduler_name && !self.assumed.contains_key(&pod.uid.0) {
+        } else if summary.scheduler == self.config.scheduler_name
+            && !self.assumed.contains_key(&pod.uid.0)
+            && !self.set_aside.contains(&pod.uid.0)
+        {
             let (uid, pod) = (&pod.uid.0, Arc::new(PodInfo::of(pod)));
             if pod.gated && old.is_none() {
                 self.gated_to_report.push(Arc::clone(&pod));
@@ -288,11 +310,12 @@ impl Core {
 
     /// Schedules the next pod and returns the writes to perform, or `None` if no pod can be tried now.
     pub fn next(&mut self, now: Timestamp) -> Option<Effect> {
-        self.shortfall = None;
+        (self.shortfall, self.last_tried) = (None, None);
         if let Some(pod) = self.gated_to_report.pop() {
             return Some(Effect::Gate { pod });
         }
         let (pod, _) = self.queue.pop(now)?;
+        self.last_tried = Some(Arc::clone(&pod));
         let suspended = self.nominated.suspend_for(&pod, &mut self.nodes);
         let effect = if pod.claims.is_empty() {
             self.place(pod, Vec::new(), now)
@@ -449,6 +472,21 @@ impl Core {
     pub fn config(&self) -> &Config {
         &self.config
     }
+}
+
+/// Runs a step that reads one object. If it panics, logs the object and returns false.
+pub(crate) fn isolate(object: &Object, step: impl FnOnce()) -> bool {
+    let outcome = catch_unwind(AssertUnwindSafe(step));
+    if outcome.is_err() {
+        let (kind, namespace, name) = (&*object.kind.kind, &object.namespace, &object.name);
+        tracing::error!(
+            kind,
+            namespace,
+            name,
+            "Ignored an object because reading it for scheduling panicked"
+        );
+    }
+    outcome.is_ok()
 }
 
 /// Returns whether a placed pod must be parsed and counted again. Most changes affect only its status. The caller

@@ -12,7 +12,7 @@ use jiff::Timestamp;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 use trierarch_api::snapshot::Change;
-use trierarch_api::{GroupResource, Object, Registry};
+use trierarch_api::{GroupResource, IndexTerm, Object, Registry, Snapshot};
 
 use crate::core::{Config, Core, Effect};
 use crate::pod::PodInfo;
@@ -801,4 +801,45 @@ fn each_claim_of_a_pod_needs_a_local_volume_of_its_own() {
         }
     });
     assert_eq!(selected, ["n2", "n3", "none"]);
+}
+
+/// A snapshot with these objects, which supports only lists.
+struct Listed(Vec<Arc<Object>>);
+
+impl Snapshot for Listed {
+    fn revision(&self) -> u64 {
+        0
+    }
+
+    fn get(&self, _: &GroupResource, _: &str, _: &str) -> Option<Arc<Object>> {
+        None
+    }
+
+    fn list(&self, resource: &GroupResource, _: Option<&str>) -> Vec<Arc<Object>> {
+        let matching = self.0.iter().filter(|object| object.kind.is(resource));
+        matching.cloned().collect()
+    }
+
+    fn by_term(&self, _: &GroupResource, _: Option<&str>, _: &IndexTerm) -> Vec<Arc<Object>> {
+        Vec::new()
+    }
+}
+
+#[test]
+fn a_pod_that_is_set_aside_after_a_panic_does_not_come_before_the_others_again() {
+    let mut world = World::new();
+    let pods = ["first", "second"].map(|name| world.object(&PODS, &pod(name, json!({}))));
+    let view = Listed(pods.into());
+    let tried = |core: &mut Core, now| match core.next(now)? {
+        Effect::Refuse { pod, .. } => Some(pod.id.name.clone()),
+        other => panic!("there is no node, but got {other:?}"),
+    };
+    let (core, now) = (&mut world.core, world.now);
+    core.resync(&view, now);
+    assert_eq!(tried(core, now).unwrap(), core.set_aside_last().unwrap().id.name);
+    core.resync(&view, now);
+    assert_eq!([tried(core, now), tried(core, now)], [Some("second".into()), None]);
+    assert!(core.readmit());
+    core.resync(&view, now);
+    assert_eq!(tried(core, now).unwrap(), "first");
 }
