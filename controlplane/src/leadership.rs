@@ -103,6 +103,7 @@ pub(crate) async fn follow_with(
     let mut leadership = parts.store.leadership();
     let mut running: Option<Running> = None;
     let mut staleness = parts.server.staleness();
+    let mut key_recoveries = parts.server.data_key_recoveries();
     loop {
         let mut current = *leadership.borrow_and_update();
         // A leader that is cut off keeps its role until it hears of its successor, but none of its writes can succeed.
@@ -142,6 +143,10 @@ pub(crate) async fn follow_with(
             },
             Ok(()) = staleness.changed() => {}
             Some(Ok(())) = OptionFuture::from(bundles.as_mut().map(watch::Receiver::changed)) => {
+                OptionFuture::from(running.take().map(Running::stop)).await;
+            }
+            // The components have not seen the objects that could not be decrypted.
+            Some(Ok(())) = OptionFuture::from(key_recoveries.as_mut().map(watch::Receiver::changed)) => {
                 OptionFuture::from(running.take().map(Running::stop)).await;
             }
             Some(_) = OptionFuture::from(running.as_mut().map(|parts| &mut parts.periodic)) => {
@@ -188,10 +193,13 @@ async fn start(parts: &Parts, bundle: Option<&Bundle>, periods: ShortPeriods, te
             // For example, `kube-dns` was deleted, and an IPAddress or another Service has its address now. A retry
             // cannot help, and would keep all controllers stopped.
             Err(error) if error.reason.code() == 422 => tracing::error!(%error, "Could not create a bootstrap object"),
+            // The components start again when the keys are available, and must run without Secrets until then.
+            Err(error) if error.reason.code() == 503 && parts.server.lacks_data_keys() => {}
             outcome => outcome?,
         }
     }
     if rotated.is_some()
+        && !parts.server.lacks_data_keys()
         && let Err(error) = replace_agent_token(parts, &local("system:apiserver")).await
     {
         tracing::error!(%error, "Could not replace the agents' join token");

@@ -299,6 +299,7 @@ async fn serve_with(
     }
     let kinds = Arc::new(Registry::with_builtins());
     let encryption = Encryption::start(store, &bundle, extras.encryption, &kinds).await?;
+    let encryption_metrics = encryption.metrics();
     let encryption_task = actix_rt::spawn(Arc::clone(&encryption).run());
     let token = bundle.token().context("the bundle's join token is damaged")?;
     let join_service = JoinService::new(store.clone(), bundle.clone(), token.clone());
@@ -374,6 +375,7 @@ async fn serve_with(
             token,
         },
     };
+    let _encryption_metrics = server.api().serve_metrics(encryption_metrics);
     let _counted = server.api().live_objects().register_tasks();
     let leader = actix_rt::spawn(leadership::follow_with(parts, periods, Some(pki.bundles())));
     let follower = rotation::Follower {

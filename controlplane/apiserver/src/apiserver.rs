@@ -31,6 +31,8 @@ use crate::server::connection::unread::ResponseTracker;
 use crate::settings::Settings;
 use crate::staleness::Staleness;
 use crate::storage::definitions;
+use crate::storage::encryption::Cipher;
+use crate::storage::encryption::outage::Outage;
 pub use crate::storage::view::{StoreSnapshot, expired, object_of, store_error, too_large_resource_version};
 use crate::webhook::pool::Pool;
 
@@ -144,6 +146,16 @@ impl ApiServer {
         drop(self.snapshot());
         self.metrics.evict_deleted_kinds(&self.registry);
         self.documents.evict_deleted_groups(&self.registry);
+    }
+
+    /// Returns whether this master cannot serve encrypted resources, because it cannot decrypt a data key.
+    pub fn lacks_data_keys(&self) -> bool {
+        Outage::of(&self.registry).is_some()
+    }
+
+    /// Returns a receiver that is notified whenever this master has obtained the data keys that it lacked.
+    pub fn data_key_recoveries(&self) -> Option<tokio::sync::watch::Receiver<()>> {
+        Cipher::of(&self.registry).map(Cipher::recoveries)
     }
 
     /// Returns the keys that sign and verify service account tokens.

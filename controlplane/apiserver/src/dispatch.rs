@@ -29,6 +29,7 @@ use crate::monitoring::{components, health, resource_metrics};
 use crate::pipeline::encode;
 use crate::proxy::upgrade;
 use crate::server::connection::table::Rank;
+use crate::storage::encryption::outage;
 
 /// The timeout of a request that specifies none.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(34);
@@ -54,6 +55,7 @@ pub async fn handle(server: &Arc<ApiServer>, call: ApiRequest) -> ApiResponse {
     let response = match AssertUnwindSafe(work).catch_unwind().await {
         Ok(Ok(answer)) => answer,
         Ok(Err(error)) => {
+            let error = outage::correct_refusal(&server.registry, error);
             let error = if connection.is_some_and(|place| !place.is_authenticated()) {
                 truncate_error(error)
             } else {
@@ -272,7 +274,12 @@ impl OwnedRequest {
                 &Box::pin(resource_metrics::get_or_list(server, info, options)).await?,
             ));
         }
+        outage::check_request(&server.registry, info)?;
         let response = Box::pin(route_resource(&authorized)).await;
+        if response.is_err() || !info.writes() {
+            // The handler may have caught up with a keyring that has an unavailable key.
+            outage::check_request(&server.registry, info)?;
+        }
         let mut warnings = call.warnings.lock().to_vec();
         let deprecated = server
             .registry

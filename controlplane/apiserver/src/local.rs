@@ -22,6 +22,7 @@ use crate::handlers::write::{self, Source, Target, object_namespace};
 use crate::message::request_info::Options;
 use crate::pipeline::{Ctx, encode};
 use crate::storage::encryption::keyring::resource_of;
+use crate::storage::encryption::outage;
 use crate::storage::view::object_of;
 
 const TIMEOUT: Duration = Duration::from_secs(34);
@@ -113,6 +114,7 @@ impl Local {
     }
 
     fn kind_of(&self, resource: &GroupResource) -> Result<Arc<Kind>, ApiError> {
+        outage::check_resource(&self.server.registry, resource)?;
         self.server
             .registry
             .by_storage(resource)

@@ -1,5 +1,5 @@
-//! The background task of every master. It decrypts new keys, reports the master's configuration and erases old
-//! versions from its disk. On the leader it also executes the steps of [`plan`].
+//! The background task of every master. It decrypts new keys, checks the master's KMS plugin, reports the master's
+//! configuration and erases old versions from its disk. On the leader it also executes the steps of [`plan`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,10 +10,13 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use trierarch_apiserver::clock::Deadline;
 use trierarch_apiserver::storage::encryption::envelope::key_id;
 use trierarch_apiserver::storage::encryption::keyring::{Keyring, Phase};
-use trierarch_raft::{Durability, Op, Record, View, WatchError};
+use trierarch_raft::{Durability, Record, View, WatchError};
 
 use super::plan::{self, Step};
-use super::{Encryption, KEY_PREFIX, KeyringChanged, RETRY_DELAY, Report, TIMEOUT, keyring, objects, txn};
+use super::{
+    Encryption, KEY_PREFIX, KeyringChanged, OUTAGE_RETRY_DELAY, RETRY_DELAY, Report, TIMEOUT, keyring, objects, put,
+    txn,
+};
 
 /// The number of objects that are rewritten at the same time.
 const REWRITES_IN_FLIGHT: usize = 8;
@@ -23,6 +26,13 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 impl Encryption {
     /// Runs until the store closes. Without a KMS plugin or a change in progress, it has no timer.
     pub(crate) async fn run(self: Arc<Self>) {
+        tokio::select! {
+            () = self.maintain() => {}
+            () = self.answer_proposals(), if self.providers.uses_kms() => {}
+        }
+    }
+
+    async fn maintain(&self) {
         let mut leadership = self.store.leadership();
         let (mut backoff, mut next_kms_check) = (RETRY_DELAY, Deadline::after(Duration::ZERO));
         loop {
@@ -35,15 +45,16 @@ impl Encryption {
                 }
                 Err(error) if error.is::<KeyringChanged>() => continue,
                 Err(error) => {
-                    let error = format!("{error:#}");
-                    tracing::warn!(error, "Could not maintain the encryption of the store, retrying");
-                    let pause = backoff;
+                    let pause = self
+                        .cipher
+                        .outage()
+                        .map_or(backoff, |_| backoff.min(OUTAGE_RETRY_DELAY));
                     backoff = CHECK_INTERVAL.min(backoff * 2);
-                    (Some(pause), Some(error))
+                    (Some(pause), Some(format!("{error:#}")))
                 }
             };
-            *self.problem.lock() = problem;
-            let changed = async { self.store.watch(KEY_PREFIX.as_bytes(), revision).await?.next().await };
+            self.set_problem(problem);
+            let changed = self.next_change(KEY_PREFIX.as_bytes(), revision);
             tokio::select! {
                 changed = changed => if matches!(changed, Err(WatchError::Closed)) {
                     return;
@@ -58,7 +69,11 @@ impl Encryption {
 
     /// Does what is due. Returns the time after which another round is needed even if nothing changes.
     async fn round(&self, is_leader: bool, next_kms_check: &mut Deadline) -> anyhow::Result<Option<Duration>> {
-        self.load_keys().await?;
+        if let Err(error) = self.load_keys().await {
+            self.set_problem(Some(format!("{error:#}")));
+            self.step_aside().await;
+            return Err(error);
+        }
         let view = self.store.view();
         let erasures = Report::read(&view, self.store.node_id()).erasures;
         self.report(erasures).await?;
@@ -70,14 +85,37 @@ impl Encryption {
             tracing::info!("Erased the versions from before the encryption changed from this master's disk");
         }
         let pause = pause?;
-        if !is_leader || !self.providers.uses_kms() {
+        if !self.providers.uses_kms() {
             return Ok(pause);
         }
         if next_kms_check.passed() {
-            self.follow_kms_key().await?;
+            if is_leader {
+                self.follow_kms_key().await?;
+            } else if let Some(keyring) = keyring(&view)? {
+                // This only checks the plugin. A new key is the leader's concern.
+                self.call_providers(move |providers| providers.has_new_kms_key(&keyring))
+                    .await?;
+            }
             *next_kms_check = Deadline::after(CHECK_INTERVAL);
         }
         Ok(pause.or(Some(next_kms_check.left())))
+    }
+
+    /// Records that this master lacks a key. A leader then transfers leadership to a master that has the keys, if there
+    /// is one, because its own controllers cannot work on encrypted objects. The caller repeats this after a pause.
+    pub(super) async fn step_aside(&self) {
+        let view = self.store.view();
+        if let Err(error) = self.report(Report::read(&view, self.store.node_id()).erasures).await {
+            return tracing::debug!(error = format!("{error:#}"), "Could not record a missing data key");
+        }
+        for id in self.other_members() {
+            let report = Report::read(&self.store.view(), id);
+            let has_keys = report.configuration == self.providers.fingerprint && !report.lacks_keys;
+            let is_leader = self.store.leadership().borrow().established;
+            if is_leader && has_keys && self.store.transfer_leadership(Some(id)).await.is_ok() {
+                return tracing::info!(node = id, "Transferred leadership because a data key is unavailable");
+            }
+        }
     }
 
     async fn report(&self, erasures: u64) -> anyhow::Result<()> {
@@ -85,14 +123,10 @@ impl Encryption {
         let report = Report {
             configuration,
             erasures,
+            lacks_keys: self.cipher.outage().is_some(),
         };
         if Report::read(&self.store.view(), id) != report {
-            let op = Op::Put {
-                key: Report::key(id),
-                value: serde_json::to_vec(&report)?.into(),
-                split: 0,
-                terms: Vec::new(),
-            };
+            let op = put(Report::key(id), &report)?;
             self.store.txn(txn(Vec::new(), vec![op]), TIMEOUT).await?;
         }
         Ok(())

@@ -8,6 +8,7 @@ mod config;
 mod kms;
 mod migration;
 mod plan;
+mod proposal;
 mod providers;
 pub(crate) mod restore;
 mod routes;
@@ -24,9 +25,8 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use trierarch_api::Registry;
 use trierarch_apiserver::storage::encryption::Cipher;
-use trierarch_apiserver::storage::encryption::envelope::Key;
-use trierarch_apiserver::storage::encryption::keyring::{Keyring, Phase, StoredKey};
-use trierarch_raft::{Cause, Committed, Guard, NodeId, Op, Store, Txn, TxnId, View};
+use trierarch_apiserver::storage::encryption::keyring::{Keyring, Phase};
+use trierarch_raft::{Cause, Committed, Guard, NodeId, Op, Store, Txn, TxnId, View, WatchError};
 
 pub use self::config::Config;
 use self::plan::Facts;
@@ -46,9 +46,11 @@ pub(crate) const STORE_FORMAT: u8 = 3;
 const KEY_PREFIX: &str = "~encryption/state/";
 /// The timeout of one request to the store.
 const TIMEOUT: Duration = Duration::from_secs(10);
-/// How often a master tries to decrypt a data key that it cannot serve without.
+/// How often a starting master tries to decrypt a data key for which its configuration has no provider.
 const DECRYPT_ATTEMPTS: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The longest pause between attempts to decrypt a data key that the keyring lists.
+const OUTAGE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// One master's part in the encryption of the store.
 pub(crate) struct Encryption {
@@ -66,6 +68,9 @@ struct Report {
     configuration: String,
     /// The last of [`Keyring::erasures`] that the master has carried out.
     erasures: u64,
+    /// Whether the master cannot decrypt a key of the keyring.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    lacks_keys: bool,
 }
 
 impl Report {
@@ -85,7 +90,7 @@ impl Encryption {
     /// first keys here, before it stores any object.
     ///
     /// # Errors
-    /// Fails if a data key cannot be decrypted. The master must not serve then.
+    /// Fails if the configuration has no provider for a data key. A KMS plugin that fails is no error.
     pub(crate) async fn start(
         store: &Store,
         bundle: &Bundle,
@@ -96,10 +101,10 @@ impl Encryption {
         let for_loader = Arc::clone(&providers);
         let encryption = Arc::new(Self {
             store: store.clone(),
-            cipher: Cipher::new(
+            cipher: Cipher::with_fallible_loader(
                 store.clone(),
                 providers.fingerprint.clone(),
-                Box::new(move |key| decrypt_or_exit(&for_loader, key)),
+                Box::new(move |key| for_loader.decrypt(key).map_err(|error| format!("{error:#}"))),
             ),
             providers,
             problem: Mutex::default(),
@@ -132,10 +137,22 @@ impl Encryption {
     }
 
     /// Decrypts all keys. This master's keyring may be out of date and name a provider that is no longer needed, so a
-    /// failure counts only once the master has caught up.
+    /// failure counts only once the master has caught up. If a KMS plugin fails, this waits only if the master could
+    /// serve nothing. The master takes part in the store's quorum meanwhile.
     async fn wait_for_keys(&self) -> anyhow::Result<()> {
         let (mut failures, mut is_current) = (0, false);
         while let Err(error) = self.load_keys().await {
+            if error.is::<PluginFailure>() {
+                self.set_problem(Some(format!("{error:#}")));
+                if !self.cipher.outage().is_some_and(|outage| outage.is_total()) {
+                    return Ok(());
+                }
+                self.step_aside().await;
+                if let Ok(reason) = tokio::time::timeout(OUTAGE_RETRY_DELAY, self.store.stopped()).await {
+                    bail!("the store has stopped: {reason}");
+                }
+                continue;
+            }
             failures += u32::from(is_current);
             if failures >= DECRYPT_ATTEMPTS {
                 return Err(error);
@@ -163,12 +180,66 @@ impl Encryption {
         if !keyring.configuration.is_empty() {
             self.cipher.cover_all_resources();
         }
-        for stored in keyring.keys.iter().filter(|key| !self.cipher.has_key(key.id)) {
-            let (id, stored) = (stored.id, stored.clone());
-            let key = self.call_providers(move |providers| providers.decrypt(&stored)).await?;
-            self.cipher.add_key(&keyring, id, key);
+        if let Err(error) = self.decrypt_keys(&keyring).await {
+            for missing in keyring.keys.iter().filter(|key| !self.cipher.has_key(key.id)) {
+                self.cipher.record_failure(missing.id, format!("{error:#}"));
+            }
+            return Err(error);
+        }
+        self.cipher.clear_failures();
+        Ok(())
+    }
+
+    /// Provides the cipher with the keys of a current or proposed keyring, up to the first that fails.
+    async fn decrypt_keys(&self, keyring: &Keyring) -> anyhow::Result<()> {
+        let mut missing = Vec::from_iter(keyring.keys.iter().filter(|key| !self.cipher.has_key(key.id)).cloned());
+        // A plugin's failure must not hide a mistake in the configuration.
+        missing.sort_by_key(|key| self.providers.has_plugin(&key.provider));
+        for stored in missing {
+            let (id, has_plugin) = (stored.id, self.providers.has_plugin(&stored.provider));
+            match self.call_providers(move |providers| providers.decrypt(&stored)).await {
+                Ok(key) => self.cipher.add_key(keyring, id, key),
+                Err(error) if has_plugin => bail!(PluginFailure(format!("{error:#}"))),
+                Err(error) => return Err(error),
+            }
         }
         Ok(())
+    }
+
+    /// Records the problem that is being retried, or that there is none, and logs it if it has changed.
+    fn set_problem(&self, problem: Option<String>) {
+        let mut current = self.problem.lock();
+        match &problem {
+            _ if *current == problem => {}
+            Some(error) => tracing::warn!(error, "Could not maintain the encryption of the store, retrying"),
+            None => tracing::info!("Resumed maintaining the encryption of the store"),
+        }
+        *current = problem;
+    }
+
+    /// Returns the source of this master's metrics about encryption.
+    pub(crate) fn metrics(self: &Arc<Self>) -> Arc<trierarch_metrics::Source> {
+        let encryption = Arc::clone(self);
+        Arc::new(move |scrape| {
+            let help = "Whether this master's KMS plugin, or a change of the data keys, is failing.";
+            let is_failing = encryption.problem.lock().is_some();
+            scrape.gauge("trierarch_encryption_failing", help).set(is_failing);
+            let help = "Whether this master refuses encrypted resources because it cannot decrypt a data key.";
+            let lacks_keys = encryption.cipher.outage().is_some();
+            scrape
+                .gauge("trierarch_encryption_key_unavailable", help)
+                .set(lacks_keys);
+        })
+    }
+
+    fn other_members(&self) -> Vec<NodeId> {
+        let members = self.store.status().members.into_iter().map(|member| member.id);
+        members.filter(|id| *id != self.store.node_id()).collect()
+    }
+
+    /// Waits for a change of the records below `prefix` after `revision`.
+    async fn next_change(&self, prefix: &[u8], revision: u64) -> Result<(), WatchError> {
+        self.store.watch(prefix, revision).await?.next().await.map(drop)
     }
 
     /// Replaces the data keys, and returns their generation. The leader then rewrites the objects.
@@ -185,11 +256,7 @@ impl Encryption {
 
     fn decide<T>(&self, view: &View, keyring: Option<&Keyring>, decision: fn(&Facts<'_>) -> T) -> T {
         let (status, configuration) = (self.store.status(), &self.providers.fingerprint);
-        let others = status
-            .members
-            .iter()
-            .map(|member| member.id)
-            .filter(|id| *id != status.node_id);
+        let others = self.other_members().into_iter();
         let older = masters::lacking(&self.store, FEATURE)
             .into_iter()
             .map(|member| member.id);
@@ -202,11 +269,18 @@ impl Encryption {
         })
     }
 
+    /// Returns the keyring that replaces `before`, once every master is known to be able to decrypt its keys.
     async fn with_new_keys(&self, before: Option<&Keyring>) -> anyhow::Result<Keyring> {
         let rules = self
             .call_providers(|providers| providers.new_rules(clock::now()))
             .await?;
-        Ok(plan::with_new_keys(before, &self.providers.fingerprint, rules))
+        // Other providers need no confirmation, because masters with the same fingerprint have the same secrets.
+        let needs_plugin = rules.1.iter().any(|key| self.providers.has_plugin(&key.provider));
+        let keyring = plan::with_new_keys(before, &self.providers.fingerprint, rules);
+        if needs_plugin {
+            self.propose(&keyring).await?;
+        }
+        Ok(keyring)
     }
 
     /// Stores `keyring`, unless the keyring has changed since `view`.
@@ -234,21 +308,10 @@ impl Encryption {
 #[error("the keys were changed meanwhile: try again")]
 struct KeyringChanged;
 
-/// Decrypts a data key that a request or a controller is waiting for. Without the key, its objects would appear to be
-/// deleted, and the controllers would delete their dependents. The other masters take over instead.
-fn decrypt_or_exit(providers: &Providers, stored: &StoredKey) -> Key {
-    let mut outcome = providers.decrypt(stored);
-    for _ in 1..DECRYPT_ATTEMPTS {
-        outcome = outcome.or_else(|_earlier| {
-            std::thread::park_timeout(RETRY_DELAY);
-            providers.decrypt(stored)
-        });
-    }
-    outcome.unwrap_or_else(|error| {
-        tracing::error!(error = format!("{error:#}"), "Could not decrypt a data key, exiting");
-        std::process::exit(1)
-    })
-}
+/// A configured KMS plugin did not decrypt a key. Unlike a mistake in the configuration, this can end without a restart.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct PluginFailure(String);
 
 fn keyring(view: &View) -> anyhow::Result<Option<Arc<Keyring>>> {
     Keyring::read(view).map_err(|reason| anyhow!(reason))
@@ -259,6 +322,15 @@ fn objects(view: &View) -> impl Iterator<Item = &Arc<trierarch_raft::Record>> {
     use trierarch_apiserver::storage::encryption::keyring::resource_of;
     view.range(b"", None)
         .filter(|record| resource_of(&record.key).is_some())
+}
+
+fn put(key: Bytes, value: &impl Serialize) -> anyhow::Result<Op> {
+    Ok(Op::Put {
+        key,
+        value: serde_json::to_vec(value)?.into(),
+        split: 0,
+        terms: Vec::new(),
+    })
 }
 
 fn txn(guards: Vec<Guard>, ops: Vec<Op>) -> Txn {

@@ -43,6 +43,12 @@ impl Providers {
             .any(|source| matches!(source, Source::Kms(_)))
     }
 
+    /// Returns whether `provider` is one of the configured KMS plugins.
+    pub(super) fn has_plugin(&self, provider: &Provider) -> bool {
+        let is_plugin = |source: &Source| matches!(source, Source::Kms(_)) && source.provider() == *provider;
+        self.config.sources.iter().any(is_plugin)
+    }
+
     /// Returns the rules of the configuration, with a new data key for each.
     pub(super) fn new_rules(&self, now: Timestamp) -> anyhow::Result<(Vec<Rule>, Vec<StoredKey>)> {
         let (mut rules, mut keys) = (Vec::new(), Vec::new());

@@ -8,6 +8,7 @@ use crate::apiserver::ApiServer;
 use crate::message::call::ApiResponse;
 use crate::message::request_info::Options;
 use crate::monitoring::metrics::{GaugeValues, Metrics};
+use crate::storage::encryption::outage::{self, Outage};
 
 /// The header that a ready leader adds to its `/readyz` response. Load balancers can use it to prefer the leader, which
 /// the other masters must contact for every read and write.
@@ -19,7 +20,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 fn checks(endpoint: &str) -> &'static [&'static str] {
     match endpoint {
         "/livez" => &["ping", "log"],
-        "/readyz" => &["ping", "log", "store", "shutdown"],
+        "/readyz" => &["ping", "log", "store", "encryption", "shutdown"],
         _ => &["ping", "log", "store"],
     }
 }
@@ -39,6 +40,7 @@ async fn check(server: &ApiServer, name: &str) -> Result<(), String> {
             Some(reason) => Err(format!("this master cannot serve current data: {reason}")),
             None => server.store.ready(TIMEOUT).await.map_err(|error| error.to_string()),
         },
+        "encryption" if Outage::of(&server.registry).is_some() => Err(outage::SUMMARY.to_owned()),
         "shutdown" if server.stopping.is_cancelled() => Err("the server is shutting down".to_owned()),
         _ => Ok(()),
     }

@@ -14,6 +14,7 @@ use trierarch_api::custom::status::{self, UsedNames};
 use trierarch_api::{ApiError, Kind, Registry, Snapshot as _};
 use trierarch_raft::{Guard, Op};
 
+use crate::storage::encryption::Cipher;
 use crate::storage::view::StoreSnapshot;
 
 const CHANGE_MARKER_KEY: Bytes = Bytes::from_static(b"~definitions/changed//");
@@ -37,7 +38,11 @@ pub(crate) fn change_marker(key: &[u8]) -> Option<Op> {
 }
 
 pub(crate) fn sync_registry(snapshot: StoreSnapshot, registry: &Registry) -> StoreSnapshot {
-    if let Some(marker) = snapshot.view.get(&CHANGE_MARKER_KEY) {
+    // Definitions that cannot be decrypted would stay unknown until the next change.
+    let may_lack_keys = |cipher: &Cipher| cipher.has_failures() && cipher.outage().is_some_and(|now| now.is_total());
+    if let Some(marker) = snapshot.view.get(&CHANGE_MARKER_KEY)
+        && !Cipher::of(registry).is_some_and(may_lack_keys)
+    {
         registry.define(marker.revision, &|| snapshot.list(&DEFINITIONS, None));
     }
     snapshot

@@ -2,52 +2,76 @@
 
 use std::any::Any;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use trierarch_api::{ApiError, GroupResource, IndexTerm, Kind, Object, ObjectKey, Reason, Registry, Scope, Snapshot};
 use trierarch_raft::{Record, StoreError, View};
 
-use crate::storage::encryption::{Cipher, envelope};
+use crate::storage::encryption::{Cipher, envelope, outage};
 
 /// All objects at one revision, backed by a view of the store.
-#[derive(Clone)]
 pub struct StoreSnapshot {
     /// The underlying view of raw records.
     pub view: View,
     registry: Arc<Registry>,
+    has_failed_read: AtomicBool,
+}
+
+impl Clone for StoreSnapshot {
+    fn clone(&self) -> Self {
+        Self {
+            has_failed_read: self.has_failed_read().into(),
+            ..Self::new(self.view.clone(), Arc::clone(&self.registry))
+        }
+    }
 }
 
 impl StoreSnapshot {
     /// Wraps a view of the store.
     pub fn new(view: View, registry: Arc<Registry>) -> Self {
-        Self { view, registry }
+        Self {
+            view,
+            registry,
+            has_failed_read: AtomicBool::new(false),
+        }
     }
 
     /// Returns the decoded object of a record.
     pub fn object(&self, record: &Arc<Record>) -> Option<Arc<Object>> {
-        object_of(&self.registry, record)
+        let Some(parsed) = parsed(&self.registry, record) else {
+            self.has_failed_read.store(true, Ordering::Relaxed);
+            return None;
+        };
+        // A damaged object does not count as a failed read here, because it would fail every list that contains it.
+        Arc::clone(parsed).downcast().ok()
     }
 }
 
 /// Returns the object of a record, which is decoded at most once per process. If the bytes are not a valid object, logs
-/// an error and returns `None`.
+/// an error and returns `None`. It also returns `None` for as long as the record's encryption key is unavailable.
 pub fn object_of(registry: &Registry, record: &Record) -> Option<Arc<Object>> {
-    Arc::clone(parsed(registry, record)).downcast::<Object>().ok()
+    Arc::clone(parsed(registry, record)?).downcast::<Object>().ok()
 }
 
 /// Like [`object_of`], but borrows the object. Use it for scans, where reference counting costs more than most checks
 /// of an object.
 pub(crate) fn object_in<'a>(registry: &Registry, record: &'a Record) -> Option<&'a Object> {
-    parsed(registry, record).downcast_ref()
+    parsed(registry, record)?.downcast_ref()
 }
 
-fn parsed<'a>(registry: &Registry, record: &'a Record) -> &'a Arc<dyn Any + Send + Sync> {
-    record.parsed.get_or_init(|| match parse(registry, record) {
+/// Returns the object or [`Unreadable`], or `None` if the record's key is unavailable, which must not be cached.
+fn parsed<'a>(registry: &Registry, record: &'a Record) -> Option<&'a Arc<dyn Any + Send + Sync>> {
+    if let Some(parsed) = record.parsed.get() {
+        return Some(parsed);
+    }
+    outage::check_record(registry, record).ok()?;
+    Some(record.parsed.get_or_init(|| match parse(registry, record) {
         Ok(object) => Arc::new(object) as Arc<dyn Any + Send + Sync>,
         Err(error) => {
             tracing::error!(key = %String::from_utf8_lossy(&record.key), error, "Found an unreadable object");
             Arc::new(Unreadable)
         }
-    })
+    }))
 }
 
 struct Unreadable;
@@ -89,7 +113,15 @@ impl Snapshot for StoreSnapshot {
 
     fn get(&self, resource: &GroupResource, namespace: &str, name: &str) -> Option<Arc<Object>> {
         let record = self.view.get(&ObjectKey::bytes_of(resource, namespace, name))?;
-        self.object(&record)
+        let object = self.object(&record);
+        if object.is_none() {
+            self.has_failed_read.store(true, Ordering::Relaxed);
+        }
+        object
+    }
+
+    fn has_failed_read(&self) -> bool {
+        self.has_failed_read.load(Ordering::Relaxed)
     }
 
     fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Object>> {

@@ -1,4 +1,4 @@
-//! Masters in one process, without sockets for the API, and a search for marker values in their files.
+//! Masters in one process, and a search for marker values in their files.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -9,12 +9,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use trierarch_api::{GroupResource, Registry, Snapshot as _};
-use trierarch_apiserver::{ApiServer, Local, ServiceAccountKeys, Settings, User};
+use trierarch_apiserver::server::serve_existing;
+use trierarch_apiserver::{ApiServer, Local, ServerHandle, ServiceAccountKeys, Settings, User};
+use trierarch_client::{Client, tls};
 use trierarch_raft::{Member, MemberRole, Store, StoreConfig};
 
 use crate::encryption::{Config, Encryption, Status};
-use crate::identity::pki::Pki;
-use crate::identity::{Bundle, Names};
+use crate::identity::pki::{self, Pki};
+use crate::identity::{Bundle, LeafRequest, Names, Purpose};
 use crate::masters;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -23,6 +25,7 @@ pub(super) struct Master {
     pub(super) store: Store,
     pub(super) server: Arc<ApiServer>,
     pub(super) encryption: Arc<Encryption>,
+    pki: Pki,
     task: Option<tokio::task::JoinHandle<()>>,
 }
 
@@ -83,9 +86,15 @@ impl Master {
             issuer: "test".to_owned(),
         };
         let pki = Pki::new(bundle.clone(), names(), crate::clock::now())?;
+        let settings = Settings {
+            client_ca: pki::trusted(bundle, Purpose::Cluster)?,
+            workers: 1,
+            ..Settings::new(keys, Arc::clone(&pki.agents))
+        };
         Ok(Self {
             encryption: encryption?,
-            server: ApiServer::new(Settings::new(keys, Arc::clone(&pki.agents)), store.clone(), registry)?,
+            server: ApiServer::new(settings, store.clone(), registry)?,
+            pki,
             store,
             task: None,
         })
@@ -102,6 +111,29 @@ impl Master {
     pub(super) async fn stop(self) {
         self.task.inspect(tokio::task::JoinHandle::abort);
         self.store.close().await;
+    }
+
+    /// Serves the API on loopback, and returns an administrator's client.
+    pub(super) fn serve(&self) -> (ServerHandle, Client) {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        listener.set_nonblocking(true).unwrap();
+        let (api, server_tls) = (Arc::clone(&self.server), Arc::clone(&self.pki.server));
+        let handle = serve_existing(api, &[Arc::new(listener)], None, server_tls, None).unwrap();
+        let request = LeafRequest::client("admin", Some("system:masters"));
+        let leaf = self
+            .pki
+            .bundle
+            .issue(Purpose::Cluster, &request, crate::clock::now())
+            .unwrap();
+        let identity = tls::ClientIdentity::from_pem(&leaf.certificate_pem, &leaf.key_pem).unwrap();
+        let config = trierarch_client::Config {
+            servers: vec![format!("https://{}", handle.addresses()[0])],
+            tls: Arc::new(tls::config(&self.pki.bundle.trusted_pem(), Some(identity)).unwrap()),
+            token: None,
+            user_agent: "test".to_owned(),
+            timeout: TIMEOUT,
+        };
+        (handle, Client::new(config).unwrap())
     }
 
     pub(super) fn local(&self) -> Local {

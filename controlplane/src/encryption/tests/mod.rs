@@ -1,5 +1,6 @@
 //! Tests of the migration, the rotation and restores, with real stores.
 
+mod broken_plugin;
 mod fixture;
 mod mock_kms;
 

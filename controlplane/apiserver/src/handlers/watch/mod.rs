@@ -31,6 +31,7 @@ use crate::message::call::{ApiResponse, AuthorizedRequest, Body};
 use crate::message::negotiate::{Encoding, Form};
 use crate::message::table::{self, Include};
 use crate::pipeline::encode;
+use crate::storage::encryption::outage;
 use crate::storage::view::{StoreSnapshot, expired, object_of};
 use crate::storage::{definitions, versions};
 
@@ -330,6 +331,9 @@ impl Watch {
                 has_more = true;
                 break;
             }
+            if !self.check_key(record, &mut chunk) {
+                return;
+            }
             if let Some(object) = self.object(record).filter(|object| self.matches(object)) {
                 let line =
                     if record.value.len() >= SHARED_BYTES_MIN && self.kind.custom.is_none() && self.redaction.is_none()
@@ -369,6 +373,10 @@ impl Watch {
             && self.queue.is_empty()
             && let Some(event) = self.events.pop_front()
         {
+            let mut records = event.previous.iter().chain([&event.record]);
+            if !records.all(|record| self.check_key(record, &mut chunk)) {
+                return;
+            }
             let Some(line) = self.encode_change(&event) else {
                 continue;
             };
@@ -381,6 +389,17 @@ impl Watch {
             self.add(&mut chunk, line);
         }
         self.flush_chunk(&mut chunk);
+    }
+
+    /// Returns whether the key of a record is available. If not, ends the watch after `chunk`, so that the client
+    /// resumes elsewhere and misses no event.
+    fn check_key(&mut self, record: &Record, chunk: &mut BytesMut) -> bool {
+        let Err(error) = outage::check_record(&self.server.registry, record) else {
+            return true;
+        };
+        self.flush_chunk(chunk);
+        self.fail(&error);
+        false
     }
 
     /// Appends an encoded event to the chunk. A large event is queued separately, after the chunk.

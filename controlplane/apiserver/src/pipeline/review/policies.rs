@@ -66,6 +66,10 @@ impl BoundPolicy {
             review.snapshot,
             &review.server.registry,
         );
+        if trierarch_api::Snapshot::has_failed_read(review.snapshot) {
+            let message = format!("this master cannot read the parameters of {}", self.name());
+            return Err(ApiError::unavailable(message));
+        }
         found.or_else(|why| {
             self.apply_failure_policy(review, format!("failed to configure binding: {why}"))
                 .map(|()| Vec::new())

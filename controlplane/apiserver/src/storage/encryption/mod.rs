@@ -5,18 +5,21 @@
 
 pub mod envelope;
 pub mod keyring;
+pub mod outage;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
+use tokio::sync::watch;
 use trierarch_api::{ApiError, Registry};
 use trierarch_raft::{Committed, Durability, Guard, Op, Record, Store, Txn, TxnId};
 
 use self::envelope::{Key, KeyId};
 use self::keyring::{Keyring, StoredKey};
+use self::outage::Outage;
 use crate::clock::Deadline;
 use crate::storage::definitions;
 use crate::storage::view::store_error;
@@ -24,18 +27,23 @@ use crate::storage::view::store_error;
 /// The number of decrypted keys that are kept in addition to those of the keyring, for readers of earlier snapshots.
 const REMOVED_KEYS_KEPT: usize = 32;
 
-/// Decrypts a data key. It may block, and it must not return without the key: readers would otherwise take the key's
-/// objects for deleted.
+/// Decrypts a data key. It may block.
 pub type KeyLoader = Box<dyn Fn(&StoredKey) -> Key + Send + Sync>;
+/// Like [`KeyLoader`], but returns a description if the key cannot be decrypted.
+pub type FallibleKeyLoader = Box<dyn Fn(&StoredKey) -> Result<Key, String> + Send + Sync>;
 
 /// Encrypts and decrypts the objects of one store according to its [`Keyring`].
 pub struct Cipher {
     store: Store,
     /// The [`Keyring::configuration`] that this master expects.
     configuration: String,
-    loader: KeyLoader,
+    loader: FallibleKeyLoader,
     /// The decrypted keys, oldest first.
     keys: RwLock<VecDeque<(KeyId, Key)>>,
+    /// The reasons why keys could not be decrypted. Requests do not wait for another attempt, which is the task of the
+    /// master process.
+    failures: RwLock<BTreeMap<KeyId, String>>,
+    recoveries: watch::Sender<()>,
     /// Whether objects other than Secrets may have to be encrypted.
     covers_all_resources: AtomicBool,
 }
@@ -45,9 +53,16 @@ impl Cipher {
     ///
     /// It calls `loader` for a key that [`Cipher::add_key`] has not provided in time.
     pub fn new(store: Store, configuration: String, loader: KeyLoader) -> Arc<Self> {
+        Self::with_fallible_loader(store, configuration, Box::new(move |key| Ok(loader(key))))
+    }
+
+    /// Like [`Cipher::new`]. A failure of `loader` begins an [`Outage`].
+    pub fn with_fallible_loader(store: Store, configuration: String, loader: FallibleKeyLoader) -> Arc<Self> {
         Arc::new(Self {
             store,
             loader,
+            failures: RwLock::default(),
+            recoveries: watch::Sender::new(()),
             keys: RwLock::default(),
             covers_all_resources: AtomicBool::new(!configuration.is_empty()),
             configuration,
@@ -85,6 +100,47 @@ impl Cipher {
         }
     }
 
+    /// Records that a key cannot be decrypted, so that requests do not try it.
+    pub fn record_failure(&self, id: KeyId, reason: String) {
+        self.cover_all_resources();
+        self.failures.write().insert(id, reason);
+    }
+
+    /// Records that all keys of the keyring have been provided.
+    pub fn clear_failures(&self) {
+        if !std::mem::take(&mut *self.failures.write()).is_empty() {
+            self.recoveries.send_replace(());
+        }
+    }
+
+    /// Returns the outage, if a key of the current keyring cannot be decrypted. It blocks while a key is tried for the
+    /// first time.
+    pub fn outage(&self) -> Option<Outage> {
+        if !self.covers_all_resources.load(Ordering::Relaxed) {
+            return None;
+        }
+        let keyring = Keyring::read(&self.store.view()).ok()??;
+        let reason = keyring.keys.iter().find_map(|key| self.failure_of(key.id))?;
+        Some(Outage { keyring, reason })
+    }
+
+    /// Returns the reason why an existing key is unavailable, if it is.
+    fn failure_of(&self, id: KeyId) -> Option<String> {
+        if self.has_key(id) {
+            return None;
+        }
+        self.key(id).err().filter(|_| self.failures.read().contains_key(&id))
+    }
+
+    /// Returns a receiver that is notified at the end of each outage.
+    pub(crate) fn recoveries(&self) -> watch::Receiver<()> {
+        self.recoveries.subscribe()
+    }
+
+    pub(crate) fn has_failures(&self) -> bool {
+        !self.failures.read().is_empty()
+    }
+
     fn cached(&self, id: KeyId) -> Option<Key> {
         let keys = self.keys.read();
         keys.iter().rfind(|(known, _)| *known == id).map(|(_, key)| key.clone())
@@ -94,10 +150,15 @@ impl Cipher {
         if let Some(key) = self.cached(id) {
             return Ok(key);
         }
+        if let Some(reason) = self.failures.read().get(&id) {
+            return Err(reason.clone());
+        }
         // A key is stored before its first use, so the newest view has it, however far this master lags.
         let missing = || format!("the encryption key {id} does not exist");
         let keyring = Keyring::read(&self.store.view())?.ok_or_else(missing)?;
-        let key = (self.loader)(keyring.key(id).ok_or_else(missing)?);
+        let key = (self.loader)(keyring.key(id).ok_or_else(missing)?)
+            .or_else(|reason| self.cached(id).ok_or(reason))
+            .inspect_err(|reason| self.record_failure(id, reason.clone()))?;
         self.add_key(&keyring, id, key.clone());
         Ok(key)
     }
@@ -129,7 +190,7 @@ impl Cipher {
     /// after encryption was turned on, nor use a key that has been replaced.
     ///
     /// # Errors
-    /// Returns the store's errors, or 500 if the keyring is damaged.
+    /// Returns the store's errors, 503 if the key is unavailable, or 500 if the keyring is damaged.
     pub async fn commit(&self, plain: Txn, durability: Durability, deadline: Deadline) -> Result<Committed, ApiError> {
         let keyring = Keyring::read(&self.store.view()).map_err(ApiError::internal)?;
         if keyring.is_none_or(|keyring| keyring.configuration != self.configuration) {
@@ -142,7 +203,7 @@ impl Cipher {
                 id: TxnId::with_priority(plain.id.priority()),
                 ..plain.clone()
             };
-            txn.guards.push(self.encrypt(&mut txn.ops).map_err(ApiError::internal)?);
+            txn.guards.push(self.encrypt(&mut txn.ops)?);
             let committed = self.store.txn_batched(txn, durability, deadline.left()).await;
             match committed.map_err(|error| store_error(&error))? {
                 // The local view now contains the keyring that refused the transaction.
@@ -153,14 +214,15 @@ impl Cipher {
     }
 
     /// Encrypts the values in `ops`, and returns the guard for the keyring that was used.
-    fn encrypt(&self, ops: &mut [Op]) -> Result<Guard, String> {
+    fn encrypt(&self, ops: &mut [Op]) -> Result<Guard, ApiError> {
         let view = self.store.view();
-        if let Some(keyring) = Keyring::read(&view)? {
+        if let Some(keyring) = Keyring::read(&view).map_err(ApiError::internal)? {
             for op in ops {
                 if let Op::Put { key, value, .. } = op
                     && let Some(id) = keyring.key_for(key)
                 {
-                    *value = self.key(id)?.encrypt(id, key, value).into();
+                    let data_key = self.key(id).map_err(|reason| outage::unavailable(&reason))?;
+                    *value = data_key.encrypt(id, key, value).into();
                 }
             }
         }
