@@ -2,7 +2,7 @@
 //! a blob only once.
 
 use std::collections::HashMap;
-use std::fs::{self, File};
+use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -12,17 +12,22 @@ use std::time::Duration;
 use futures::StreamExt;
 use parking_lot::Mutex;
 use tokio::io::AsyncWriteExt;
+use tokio::time::Instant;
 
 use crate::digest::{Digest, Hasher};
 use crate::disk_space::SpaceChecker;
 use crate::error::{IoContext, StoreError, chain, if_exists};
 use crate::fetch::{self, Remote};
+use crate::file_lock;
 use crate::lease::Lease;
 use crate::progress::{Event, Progress};
 use crate::remote::{Failure, classify};
 use crate::store::Store;
 
 const REPORT_EVERY_BYTES: u64 = 1 << 20;
+/// How long a download waits for another download of the same blob that receives nothing. A running process gives up a
+/// silent connection earlier.
+const STALL_TIMEOUT: Duration = Duration::from_secs(180);
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DownloadError {
@@ -38,6 +43,8 @@ pub(crate) enum DownloadError {
     WrongContent { found: Digest },
     #[error("the registry sent more than the {bytes_total} bytes that the image manifest declares")]
     TooLong { bytes_total: u64 },
+    #[error("another download has locked {} and makes no progress: find its process with lslocks", .path.display())]
+    Stalled { path: PathBuf },
     #[error(transparent)]
     Store(#[from] StoreError),
     #[error("the download was cancelled")]
@@ -57,7 +64,7 @@ impl DownloadError {
         match self {
             Self::Registry(error) => classify(error) == Failure::Transient,
             Self::Broken { .. } | Self::WrongContent { .. } => true,
-            Self::TooLong { .. } | Self::Store(_) | Self::Cancelled(_) => false,
+            Self::TooLong { .. } | Self::Stalled { .. } | Self::Store(_) | Self::Cancelled(_) => false,
         }
     }
 }
@@ -65,41 +72,30 @@ impl DownloadError {
 /// The partial files of the blobs that one pull is downloading. This keeps a second handle to each file, and with it
 /// the lock, so that no other pull can take over the file of a cancelled download before it is removed.
 #[derive(Clone, Default)]
-pub(crate) struct PartialDownloads(Arc<Mutex<Files>>);
-
-#[derive(Default)]
-struct Files {
-    held: HashMap<PathBuf, File>,
-    abandoned: bool,
-}
+pub(crate) struct PartialDownloads(Arc<Mutex<HashMap<PathBuf, File>>>);
 
 impl PartialDownloads {
     fn hold(&self, path: &Path, file: &File) -> Result<(), StoreError> {
         let duplicate = file.try_clone().during("duplicate the descriptor of", path)?;
-        let mut files = self.0.lock();
-        files.held.insert(path.to_owned(), duplicate);
-        if files.abandoned { files.remove() } else { Ok(()) }
+        self.0.lock().insert(path.to_owned(), duplicate);
+        Ok(())
     }
 
     fn release(&self, path: &Path) {
-        self.0.lock().held.remove(path);
+        self.0.lock().remove(path);
     }
 
-    /// Removes all partial files that are still held. Files that are being opened concurrently are removed as soon as
-    /// they are registered.
+    /// Unlocks the files of the cancelled downloads, so that the pull can resume them from another source.
+    pub(crate) fn release_all(&self) {
+        self.0.lock().clear();
+    }
+
+    /// Removes all partial files that are still held.
     ///
     /// # Errors
     /// Fails if a file cannot be removed.
     pub(crate) fn abandon(&self) -> Result<(), StoreError> {
-        let mut files = self.0.lock();
-        files.abandoned = true;
-        files.remove()
-    }
-}
-
-impl Files {
-    fn remove(&mut self) -> Result<(), StoreError> {
-        self.held.drain().try_for_each(|(path, _locked)| remove(&path))
+        self.0.lock().drain().try_for_each(|(path, _locked)| remove(&path))
     }
 }
 
@@ -127,16 +123,24 @@ struct Partial {
 impl Download<'_> {
     /// Downloads a blob, unless another process finishes it first.
     pub(crate) async fn blob(&self, digest: &Digest, size: u64) -> Result<(), DownloadError> {
-        let (store, wanted, unfinished) = (self.store.clone(), digest.clone(), self.unfinished.clone());
-        let partial = tokio::task::spawn_blocking(move || open_partial(&store, &wanted, size, &unfinished)).await??;
-        let Some(partial) = partial else {
-            self.progress.report(Event::BlobPresent {
-                digest: digest.clone(),
-                bytes: size,
-            });
-            return Ok(());
+        let path = self.store.path("ingest").join(format!("{}.partial", digest.hex()));
+        let file = loop {
+            let file = lock_partial(&path).await?;
+            if self.store.has_blob(digest, None) {
+                self.progress.report(Event::BlobPresent {
+                    digest: digest.clone(),
+                    bytes: size,
+                });
+                return Ok(());
+            }
+            // The previous lock holder may have renamed or removed the file.
+            if is_same_file(&file, &path) {
+                break file;
+            }
         };
-        let path = partial.path.clone();
+        self.unfinished.hold(&path, &file)?;
+        let (own_path, wanted) = (path.clone(), digest.clone());
+        let partial = tokio::task::spawn_blocking(move || resume(file, own_path, &wanted, size)).await??;
         let outcome = self.receive(partial, digest, size).await;
         // After a lost connection, the partial file is kept for the next attempt. After these errors it is useless, so
         // free its disk space.
@@ -222,55 +226,52 @@ async fn write(file: &mut tokio::fs::File, chunk: &[u8], space_checker: &mut Spa
     space_checker.record_write(chunk.len() as u64)
 }
 
-/// Opens and locks the partial file, waiting while another download holds the lock. Returns `None` if the blob is
-/// complete by then.
-fn open_partial(
-    store: &Store,
-    digest: &Digest,
-    size: u64,
-    unfinished: &PartialDownloads,
-) -> Result<Option<Partial>, StoreError> {
-    let path = store.path("ingest").join(format!("{}.partial", digest.hex()));
+/// Opens and locks a partial file. While another download holds the lock, waits for as long as the file changes. The
+/// wait does not run on a blocking thread, where it would take the lock even after its download has been cancelled.
+async fn lock_partial(path: &Path) -> Result<File, DownloadError> {
+    let mut options = File::options();
+    options.create(true).truncate(false).read(true).write(true);
+    let file = options.open(path).during("create", path)?;
+    let (mut length, mut changed_at) = (0, Instant::now());
     loop {
-        let mut file = File::options()
-            .create(true)
-            .truncate(false)
-            .read(true)
-            .write(true)
-            .open(&path)
-            .during("create", &path)?;
-        file.lock().during("lock", &path)?;
-        if store.has_blob(digest, None) {
-            return Ok(None);
+        match file.try_lock() {
+            Err(TryLockError::WouldBlock) => {}
+            outcome => return Ok(outcome.map(|()| file).map_err(io::Error::from).during("lock", path)?),
         }
-        // The previous lock holder may have renamed or removed the file.
-        if !is_same_file(&file, &path) {
-            continue;
+        let current = file.metadata().during("inspect", path)?.len();
+        if current != length {
+            (length, changed_at) = (current, Instant::now());
+        } else if changed_at.elapsed() > STALL_TIMEOUT {
+            return Err(DownloadError::Stalled { path: path.to_owned() });
         }
-        unfinished.hold(&path, &file)?;
-        let mut hasher = digest.algorithm().hasher();
-        let mut buffer = vec![0; 1 << 18];
-        let mut bytes = 0;
-        loop {
-            let count = file.read(&mut buffer).during("read", &path)?;
-            if count == 0 {
-                break;
-            }
-            hasher.update(&buffer[..count]);
-            bytes += count as u64;
-        }
-        if bytes > size {
-            file.set_len(0).during("truncate", &path)?;
-            file.seek(SeekFrom::Start(0)).during("seek", &path)?;
-            (hasher, bytes) = (digest.algorithm().hasher(), 0);
-        }
-        return Ok(Some(Partial {
-            file,
-            path,
-            hasher,
-            bytes,
-        }));
+        tokio::time::sleep(file_lock::PAUSE_MAX).await;
     }
+}
+
+/// Hashes what a locked partial file already contains.
+fn resume(mut file: File, path: PathBuf, digest: &Digest, size: u64) -> Result<Partial, StoreError> {
+    let mut hasher = digest.algorithm().hasher();
+    let mut buffer = vec![0; 1 << 18];
+    let mut bytes = 0;
+    loop {
+        let count = file.read(&mut buffer).during("read", &path)?;
+        if count == 0 {
+            break;
+        }
+        hasher.update(&buffer[..count]);
+        bytes += count as u64;
+    }
+    if bytes > size {
+        file.set_len(0).during("truncate", &path)?;
+        file.seek(SeekFrom::Start(0)).during("seek", &path)?;
+        (hasher, bytes) = (digest.algorithm().hasher(), 0);
+    }
+    Ok(Partial {
+        file,
+        path,
+        hasher,
+        bytes,
+    })
 }
 
 fn is_same_file(file: &File, path: &Path) -> bool {
@@ -287,5 +288,28 @@ trait SeekToStart {
 impl SeekToStart for tokio::fs::File {
     async fn seek_to_start(&mut self) -> io::Result<()> {
         tokio::io::AsyncSeekExt::seek(self, SeekFrom::Start(0)).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write as _;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_download_waits_for_another_only_while_that_makes_progress() {
+        let mut other = tempfile::NamedTempFile::new().unwrap();
+        other.as_file().lock().unwrap();
+        let (path, began) = (other.path().to_owned(), Instant::now());
+        let writing = async {
+            for _ in 0..4 {
+                tokio::time::sleep(STALL_TIMEOUT / 2).await;
+                other.write_all(b"x").unwrap();
+            }
+        };
+        let (outcome, ()) = tokio::join!(lock_partial(&path), writing);
+        assert!(matches!(outcome, Err(DownloadError::Stalled { .. })));
+        assert!(began.elapsed() >= STALL_TIMEOUT * 3);
     }
 }

@@ -20,6 +20,8 @@ use crate::MANIFEST_BYTES_MAX;
 use crate::auth::{Auth, IDENTITY_USER};
 use crate::digest::{Algorithm, Digest};
 
+/// The longest delay before a retry, whatever the registry requests. Otherwise a pull could wait for hours in silence.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(60);
 /// The timeout of a request for a manifest or a token.
 const SMALL_REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 /// The size limit of a token response. A real token has a few kilobytes.
@@ -88,7 +90,7 @@ impl Error {
     /// Returns the delay that the registry requested with `Retry-After`, if any.
     pub(crate) fn retry_after(&self) -> Option<Duration> {
         match self {
-            Self::RetryAfter { wait, .. } => Some(*wait),
+            Self::RetryAfter { wait, .. } => Some(RETRY_AFTER_MAX.min(*wait)),
             _ => None,
         }
     }

@@ -15,6 +15,7 @@ use trierarch_runtime::trees;
 
 use crate::digest::{Digest, Hashing};
 use crate::error::{IoContext, StoreError};
+use crate::file_lock;
 use crate::image::{Image, Layer};
 use crate::lease::Lease;
 use crate::progress::{Event, Progress};
@@ -139,7 +140,7 @@ impl Store {
                 .append(true)
                 .open(&path)
                 .during("create", &path)?;
-            file.lock().during("lock", &path)?;
+            file_lock::acquire(&file, File::try_lock, file_lock::EXTRACTION_LIMIT).during("lock", &path)?;
             // The previous holder may have removed the file. A lock on a removed file excludes no other process.
             if same_file(&file, &path) {
                 return Ok(file);

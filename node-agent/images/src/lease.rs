@@ -9,6 +9,7 @@ use parking_lot::Mutex;
 
 use crate::digest::Digest;
 use crate::error::{IoContext, StoreError, if_exists};
+use crate::file_lock;
 use crate::store::{Store, read_if_exists};
 
 /// Protects the blobs and layers that a running operation needs. The lease file is locked for the lifetime of this
@@ -185,14 +186,14 @@ impl Store {
     /// Takes the store's lock in shared mode, to add a reference.
     pub(crate) fn lock_shared(&self) -> Result<Guard, StoreError> {
         let (file, path) = self.open_lock()?;
-        file.lock_shared().during("lock", &path)?;
+        file_lock::acquire(&file, File::try_lock_shared, file_lock::STORE_LIMIT).during("lock", &path)?;
         Ok(Guard { _file: file })
     }
 
     /// Takes the store's lock in exclusive mode, to collect garbage.
     pub(crate) fn lock_exclusive(&self) -> Result<Guard, StoreError> {
         let (file, path) = self.open_lock()?;
-        file.lock().during("lock", &path)?;
+        file_lock::acquire(&file, File::try_lock, file_lock::STORE_LIMIT).during("lock", &path)?;
         Ok(Guard { _file: file })
     }
 

@@ -22,6 +22,7 @@ mod download;
 mod error;
 mod export;
 mod fetch;
+mod file_lock;
 mod free_space;
 mod gc;
 mod image;

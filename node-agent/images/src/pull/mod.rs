@@ -140,6 +140,7 @@ impl Pull<'_> {
                 ) if candidates.has_fallback() => {
                     tracing::warn!(error = chain(&error), "Could not use a mirror");
                     candidates.record_failure(&chain(&error));
+                    self.partial_downloads.release_all();
                 }
                 outcome => return outcome,
             }

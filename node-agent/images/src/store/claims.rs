@@ -15,6 +15,7 @@ use super::records::{Records, read_record, read_records};
 use crate::clock;
 use crate::digest::Digest;
 use crate::error::{IoContext, StoreError, if_exists};
+use crate::file_lock;
 use crate::image::{NameRecord, single_names};
 use crate::lease::Lease;
 use crate::reference::Reference;
@@ -259,7 +260,7 @@ impl Store {
             .append(true)
             .open(&path)
             .during("open", &path)?;
-        file.lock().during("lock", &path)?;
+        file_lock::acquire(&file, File::try_lock, file_lock::STORE_LIMIT).during("lock", &path)?;
         Ok(NamesLock { _file: file })
     }
 }

@@ -206,6 +206,30 @@ async fn broken_mirrors_are_skipped_and_a_silent_one_is_remembered() {
 }
 
 #[tokio::test]
+async fn the_registry_supplies_a_layer_that_a_mirror_lacks_and_those_that_were_under_way() {
+    let (_dir, theirs) = store();
+    let layers = [tar(&[("one", b"1")]), tar(&[("two", b"2")])];
+    let archive = docker_archive("registry.cluster.local/app:v1", &layers);
+    import(&theirs, &archive[..], &ImportOptions::default(), &Progress::none()).unwrap();
+    let image = theirs.get(&name("registry.cluster.local/app:v1")).unwrap().unwrap();
+    let digests = [0, 1].map(|index| image.layers[index].digest.to_string());
+    let requests = AtomicUsize::new(0);
+    let mirror = start(&theirs, move |request| {
+        if !digests.iter().any(|digest| request.uri().path().ends_with(digest)) {
+            Verdict::Pass
+        } else if requests.fetch_add(1, Ordering::Relaxed) == 0 {
+            Verdict::After(Arc::default())
+        } else {
+            Verdict::Answer(404, Vec::new())
+        }
+    });
+    let (mirror, origin) = (mirror.await, start(&theirs, |_| Verdict::Pass).await);
+    let node = Node::new(&format!("mirrors: {{'{origin}': {{endpoint: ['{mirror}']}}}}"));
+    let pulled = tokio::time::timeout(Duration::from_secs(50), node.pull(&origin)).await;
+    assert_eq!(pulled.unwrap().unwrap().layers.len(), 2);
+}
+
+#[tokio::test]
 async fn broken_edits_keep_the_last_settings_and_reveal_no_secret() {
     let (_a, origin, log) = registry(needs_login).await;
     let mut node = Node::new("mirrors: [");

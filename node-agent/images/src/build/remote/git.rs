@@ -17,7 +17,7 @@ use crate::build::overlay::in_mount_namespace;
 use crate::build::secret::Secret;
 
 /// The SSH command for git. The key of a known host must match. The key of a new host is accepted but not saved.
-const SSH_COMMAND: &str = "ssh -o BatchMode=yes -o LogLevel=ERROR -o StrictHostKeyChecking=accept-new -o 'UserKnownHostsFile=/dev/null ~/.ssh/known_hosts'";
+const SSH_COMMAND: &str = "ssh -o BatchMode=yes -o LogLevel=ERROR -o ConnectTimeout=30 -o ServerAliveInterval=30 -o StrictHostKeyChecking=accept-new -o 'UserKnownHostsFile=/dev/null ~/.ssh/known_hosts'";
 const ENVIRONMENT: [(&str, &str); 8] = [
     ("GIT_CONFIG_NOSYSTEM", "1"),
     ("GIT_CONFIG_GLOBAL", "/dev/null"),
