@@ -2,8 +2,17 @@
 //! programs are run in the same way.
 
 use std::io::{self, Write};
+use std::os::unix::process::CommandExt as _;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+
+/// The time after which a program is killed. Loading the largest rule sets on a busy node takes much less.
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// An error from running `nft` or another firewall program.
 #[derive(Debug, thiserror::Error)]
@@ -43,14 +52,20 @@ pub(crate) fn list(args: &[&str]) -> Result<String, NftError> {
 /// Runs a program with `text` as its input, in the network namespace of the calling thread, and returns its output.
 ///
 /// # Errors
-/// Returns an error if the program is missing or exits with a failure.
+/// Returns an error if the program is missing, exits with a failure or does not finish in time.
 pub(crate) fn run(program: &str, args: &[&str], text: &str) -> Result<String, NftError> {
+    run_within(TIMEOUT, program, args, text)
+}
+
+fn run_within(limit: Duration, program: &str, args: &[&str], text: &str) -> Result<String, NftError> {
     let pipe_error = |source| NftError::Talk {
         program: program.to_owned(),
         source,
     };
     let mut child = Command::new(find(program).unwrap_or_else(|| program.into()))
         .args(args)
+        // The program may be a script, whose children would keep the pipes open.
+        .process_group(0)
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -59,11 +74,22 @@ pub(crate) fn run(program: &str, args: &[&str], text: &str) -> Result<String, Nf
             program: program.to_owned(),
             source,
         })?;
+    let (group, (finished, finishing)) = (Pid::from_raw(child.id().cast_signed()), mpsc::channel::<()>());
+    let watchdog = std::thread::Builder::new().spawn(move || {
+        finishing.recv_timeout(limit) == Err(RecvTimeoutError::Timeout) && killpg(group, Signal::SIGKILL).is_ok()
+    });
     let mut stdin = child.stdin.take().expect("stdin is piped");
     // Writing all input first cannot deadlock: the programs print nothing until they have read it.
     let written = stdin.write_all(text.as_bytes());
     drop(stdin);
     let output = child.wait_with_output().map_err(pipe_error)?;
+    drop(finished);
+    if !output.status.success() && watchdog.is_ok_and(|thread| thread.join().is_ok_and(|has_killed| has_killed)) {
+        return Err(NftError::Refused {
+            program: program.to_owned(),
+            why: format!("it did not finish within {limit:?}"),
+        });
+    }
     if output.status.success() {
         return written
             .map(|()| String::from_utf8_lossy(&output.stdout).into_owned())
@@ -79,4 +105,17 @@ pub(crate) fn run(program: &str, args: &[&str], text: &str) -> Result<String, Nf
 pub(crate) fn remove_table(name: &str) -> Result<(), NftError> {
     // Adding the table first keeps the deletion from failing when the table is missing.
     load(&format!("add table ip {name}\ndelete table ip {name}\n"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_that_hangs_is_killed_with_its_children() {
+        let input = "x".repeat(1 << 20);
+        let error = run_within(Duration::from_millis(20), "sh", &["-c", "sleep 600; true"], &input).unwrap_err();
+        assert_eq!(error.to_string(), "sh failed: it did not finish within 20ms");
+        assert_eq!(run("cat", &[], "text").unwrap(), "text");
+    }
 }

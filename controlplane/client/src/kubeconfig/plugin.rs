@@ -1,9 +1,10 @@
 //! Exec credential plugins. `Spec:` Kubernetes, "client-go credential plugins"; client.authentication.k8s.io,
 //! ExecCredential.
 
-use std::io::IsTerminal as _;
-use std::process::{Command, ExitStatus, Stdio};
-use std::sync::Arc;
+use std::io::{self, IsTerminal as _};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use jiff::Timestamp;
 use parking_lot::Mutex;
@@ -12,6 +13,10 @@ use serde_json::{Value, json};
 
 use super::credentials::Credentials;
 use crate::tls::{ClientIdentity, TlsError};
+
+/// The time after which a plugin without a terminal is killed. It is long, because the user may be logging in with a
+/// browser.
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The `exec` section of a kubeconfig user.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -87,6 +92,24 @@ struct ExecCredentialStatus {
     expiration_timestamp: Option<Timestamp>,
 }
 
+/// Returns a plugin's exit status and output, or kills it if its output does not end within `limit`.
+fn finish(mut child: Child, limit: Duration) -> io::Result<(ExitStatus, Vec<u8>)> {
+    let mut stdout = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
+    let (sender, receiver) = mpsc::channel();
+    std::thread::Builder::new().spawn(move || {
+        let mut output = Vec::new();
+        drop(sender.send(io::copy(&mut stdout, &mut output).map(|_| output)));
+    })?;
+    let output = receiver.recv_timeout(limit).unwrap_or_else(|_elapsed| {
+        child.kill()?;
+        Err(io::Error::new(
+            io::ErrorKind::TimedOut,
+            format!("no credentials within {limit:?}"),
+        ))
+    });
+    Ok((child.wait()?, output?))
+}
+
 impl Interaction {
     fn uses_stdin(self, is_terminal: bool) -> Result<bool, PluginError> {
         match self {
@@ -156,13 +179,12 @@ impl Plugin {
             .env("KUBERNETES_EXEC_INFO", info.to_string())
             .stdin(if interactive { Stdio::inherit() } else { Stdio::null() })
             .stderr(Stdio::inherit())
-            .output();
+            .stdout(Stdio::piped())
+            .spawn()
+            .and_then(|child| finish(child, if interactive { Duration::MAX } else { TIMEOUT }));
         match output {
-            Ok(output) if output.status.success() => self.parse_output(&output.stdout),
-            Ok(output) => Err(PluginError::Failed {
-                command,
-                status: output.status,
-            }),
+            Ok((status, stdout)) if status.success() => self.parse_output(&stdout),
+            Ok((status, _)) => Err(PluginError::Failed { command, status }),
             Err(reason) if reason.kind() != std::io::ErrorKind::NotFound => Err(PluginError::Start { command, reason }),
             // Removes control characters, because the kubeconfig may be untrusted and the hint is printed to a
             // terminal.
@@ -214,5 +236,19 @@ mod tests {
         assert_eq!(uses_stdin(Interaction::Never), [Some(false), Some(false)]);
         assert_eq!(uses_stdin(Interaction::IfAvailable), [Some(true), Some(false)]);
         assert_eq!(uses_stdin(Interaction::Always), [Some(true), None]);
+    }
+
+    #[test]
+    fn a_plugin_that_hangs_is_killed() {
+        let start = |script| {
+            Command::new("sh")
+                .args(["-c", script])
+                .stdout(Stdio::piped())
+                .spawn()
+                .unwrap()
+        };
+        let error = finish(start("exec sleep 600"), Duration::from_millis(10)).unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert_eq!(finish(start("printf x"), Duration::MAX).unwrap().1, b"x");
     }
 }

@@ -21,6 +21,8 @@ use crate::status::{ContainerStatus, ExitStatus, RuntimeEvent, Stats};
 
 /// The time to wait for a killed process to exit.
 const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+/// The time that a shim has to start a container, in addition to that of its hooks. Mounts can be slow.
+const START_TIMEOUT: Duration = Duration::from_secs(300);
 
 impl Runtime {
     /// Registers a container without starting a process.
@@ -338,7 +340,13 @@ impl Inner {
         }
         let paths = self.container_paths(sandbox, spec, container.dir.clone());
         let plan = plan::container(spec, &self.plan_context(&sandbox.spec, spec.privileged), paths)?;
-        match self.request_without_timeout(sandbox, "starting a container", &Request::Start { plan })? {
+        // After a timeout, the caller removes the cgroup, so that the shim cannot start the process later.
+        let hook_seconds = spec.hooks.iter().map(|hook| u64::from(hook.timeout_seconds)).sum();
+        let timeout = START_TIMEOUT + Duration::from_secs(hook_seconds);
+        let (reply, _) = crate::shim::Connection::open(&self.config.sys, &sandbox.dir)
+            .and_then(|connection| connection.request(&Request::Start { plan }, &[], Some(timeout)))
+            .map_err(sandbox.shim_error("starting a container"))?;
+        match reply {
             Reply::Started {
                 pid,
                 started_at_ns,
@@ -349,14 +357,6 @@ impl Inner {
                 std::io::ErrorKind::InvalidData.into(),
             )),
         }
-    }
-
-    /// Sends a request and waits for as long as the shim lives, because mounts can be slow.
-    fn request_without_timeout(&self, sandbox: &Sandbox, action: &'static str, request: &Request) -> Result<Reply> {
-        crate::shim::Connection::open(&self.config.sys, &sandbox.dir)
-            .and_then(|connection| connection.request(request, &[], None))
-            .map(|(reply, _)| reply)
-            .map_err(sandbox.shim_error(action))
     }
 
     fn wait(&self, container: &Container, timeout: Option<Duration>) -> Option<ExitStatus> {

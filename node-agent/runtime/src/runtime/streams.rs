@@ -16,6 +16,9 @@ use crate::protocol::{Added, Reply, Request};
 use crate::shim::{Connection, start_error};
 use crate::spec::{ExecSpec, TerminalSize};
 
+/// The time that a shim has to start a process. Without it, a stuck shim would keep exec probes from ever failing.
+const EXEC_START_TIMEOUT: Duration = Duration::from_secs(120);
+
 /// Both ends of the pipes for a process's standard streams.
 struct Pipes {
     agent_ends: [Option<OwnedFd>; 3],
@@ -44,7 +47,7 @@ impl Runtime {
         let connection = Connection::open(&inner.config.sys, &sandbox.dir).map_err(shim_error())?;
         let fds: Vec<BorrowedFd<'_>> = pipes.process_ends.iter().map(AsFd::as_fd).collect();
         let (reply, mut received) = connection
-            .request(&Request::Exec { plan }, &fds, None)
+            .request(&Request::Exec { plan }, &fds, Some(EXEC_START_TIMEOUT))
             .map_err(shim_error())?;
         drop(fds);
         drop(pipes.process_ends);
