@@ -26,6 +26,14 @@ pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> JoinHand
     tokio::spawn(Box::pin(work) as BoxFuture<'static, ()>)
 }
 
+/// Like [`spawn`], for `Drop` and an actor's `stopped`. These also run while the runtime shuts down, when starting a task
+/// would panic, and `work` is then dropped.
+pub(crate) fn spawn_unless_exiting(work: impl Future<Output = ()> + Send + 'static) {
+    if tokio::runtime::Handle::try_current().is_ok() {
+        spawn(work);
+    }
+}
+
 /// Like [`tokio::task::spawn_blocking`]: `work` starts immediately, and continues if the returned future is dropped.
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,

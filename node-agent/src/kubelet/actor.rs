@@ -1,6 +1,7 @@
 //! The kubelet actor: runs one worker for each pod that is or was bound to this node.
 
 use std::collections::{HashMap, HashSet};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,13 +10,14 @@ use actix::{
     Actor, ActorFutureExt as _, Addr, AsyncContext, Context as ActorContext, Handler, SpawnHandle, WrapFuture as _,
 };
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use trierarch_client::Reflector;
 
 use super::context::Context;
 use super::decide::admission::{self, NodeAllocation};
 use super::effects::leftovers::{self, Leftover};
 use super::messages::{EvictPod, PodsChanged, SandboxChanged, WorkerEvent, WorkerFinished};
-use super::worker::PodWorker;
+use super::worker::{PodWorker, Removal};
 use crate::live;
 use crate::pod::observed::{PodFailure, PodRecord};
 use crate::pod::origin::is_static;
@@ -26,6 +28,10 @@ use crate::task;
 const MAILBOX_CAPACITY: usize = 1024;
 /// The delay before resending a change that did not fit into a worker's mailbox.
 const RESEND_DELAY: Duration = Duration::from_millis(100);
+/// The interval at which a pod that waits for its predecessor is checked, and the time after which it gets an Event.
+const PREDECESSOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The delay before a worker that has panicked is started again.
+const RESTART_DELAY: Duration = Duration::from_secs(30);
 
 pub struct Kubelet {
     context: Arc<Context>,
@@ -36,6 +42,8 @@ pub struct Kubelet {
     // Finished pods that are still listed because of a finalizer or a lagging watch. A new worker would lose their
     // final status.
     finished: HashSet<String>,
+    // The pods that wait for an earlier pod of the same name, by uid, and whether an Event has said so.
+    waiting: HashMap<String, bool>,
     resend: Option<SpawnHandle>,
 }
 
@@ -46,7 +54,10 @@ struct Worker {
     vanished: bool,
     // The node rejected the pod at admission.
     rejected: bool,
-    static_pod: Option<Arc<Pod>>,
+    is_static: bool,
+    namespace: Option<String>,
+    name: Option<String>,
+    removal: Arc<Mutex<Removal>>,
 }
 
 impl Kubelet {
@@ -60,6 +71,7 @@ impl Kubelet {
             workers: HashMap::new(),
             leftovers: recorded,
             finished: HashSet::new(),
+            waiting: HashMap::new(),
             resend: None,
         }
     }
@@ -111,11 +123,24 @@ impl Kubelet {
         self.finished.retain(|uid| present.contains(uid));
         // Admit pods in the order of their creation.
         new_pods.sort_by_key(|(uid, pod)| (pod.metadata.creation_timestamp.as_ref().map(|time| time.0), uid.clone()));
+        let mut waited = std::mem::take(&mut self.waiting);
         for (uid, pod) in new_pods {
-            if is_static(&pod) && self.has_predecessor(&pod) {
+            if self.has_predecessor(&pod, is_complete) {
+                let is_reported = waited.remove(&uid).unwrap_or_else(|| {
+                    Self::check_later(uid.clone(), Arc::clone(&pod), ctx);
+                    false
+                });
+                self.waiting.insert(uid, is_reported);
                 continue;
             }
-            let failure = self.admission_failure(&pod);
+            let failure = catch_unwind(AssertUnwindSafe(|| self.admission_failure(&pod))).unwrap_or_else(|_panic| {
+                Some(PodFailure {
+                    reason: "UnexpectedAdmissionError".to_owned(),
+                    message: "The agent encountered an internal error with this pod: see its log".to_owned(),
+                    rejected: true,
+                    ..PodFailure::default()
+                })
+            });
             self.start_worker(
                 uid,
                 pod,
@@ -165,23 +190,60 @@ impl Kubelet {
         }));
     }
 
-    /// Returns whether an earlier version of a static pod is still on the node. It may hold the same ports and files.
-    fn has_predecessor(&self, pod: &Pod) -> bool {
-        let running = self.workers.values().filter_map(|worker| worker.static_pod.as_deref());
-        let left = self
-            .leftovers
-            .values()
-            .map(|leftover| &leftover.pod)
-            .filter(|pod| is_static(pod));
+    /// Returns whether another pod with the same namespace and name may still run on the node. This follows a forced
+    /// deletion, a restore of the store, or a change of a static pod. The two pods could write to the same volume.
+    fn has_predecessor(&self, pod: &Pod, is_complete: bool) -> bool {
         let own = &pod.metadata;
-        running
-            .chain(left)
-            .map(|other| &other.metadata)
-            .any(|other| other.uid != own.uid && other.name == own.name && other.namespace == own.namespace)
+        let is_namesake = |uid: &String, namespace: &Option<String>, name: &Option<String>| {
+            own.uid.as_ref() != Some(uid) && *name == own.name && *namespace == own.namespace
+        };
+        // A static pod also waits for the files of its earlier version to be removed.
+        let is_active = |worker: &Worker| worker.is_static || *worker.removal.lock() == Removal::Pending;
+        let mut workers = self.workers.iter();
+        workers.any(|(uid, worker)| is_namesake(uid, &worker.namespace, &worker.name) && is_active(worker))
+            || self.leftovers.iter().any(|(uid, Leftover { pod, .. })| {
+                // While the masters are away, only static pods are stopped, so a static pod waits for no other.
+                is_namesake(uid, &pod.metadata.namespace, &pod.metadata.name) && (is_complete || is_static(pod))
+            })
+    }
+
+    /// Checks a pod for as long as it waits for its predecessor, and says once why it waits.
+    fn check_later(uid: String, pod: Arc<Pod>, ctx: &mut ActorContext<Self>) {
+        ctx.run_later(PREDECESSOR_CHECK_INTERVAL, move |act, ctx| {
+            if act.waiting.contains_key(&uid) {
+                act.sync(ctx);
+            }
+            let Some(is_reported) = act.waiting.get_mut(&uid) else {
+                return;
+            };
+            if !std::mem::replace(is_reported, true) {
+                let message = "Waiting for an earlier pod with the same name to stop on this node";
+                act.context
+                    .events
+                    .pod(&pod, None, false, "WaitingForPreviousPod", message);
+            }
+            Self::check_later(uid, pod, ctx);
+        });
+    }
+
+    /// Reports that a worker has panicked, and later resumes from the pod's saved record, as a new agent would.
+    fn restart_worker_later(&self, uid: String, ctx: &mut ActorContext<Self>) {
+        tracing::error!(uid, "A pod's worker panicked and will be restarted");
+        let pods = self.pods.objects();
+        if let Some(pod) = pods.values().find(|pod| pod.metadata.uid.as_ref() == Some(&uid)) {
+            let message = "The agent encountered an internal error with this pod and will try again: see its log";
+            self.context.events.pod(pod, None, true, "FailedSync", message);
+        }
+        ctx.run_later(RESTART_DELAY, move |act, ctx| {
+            act.workers.remove(&uid);
+            act.leftovers
+                .extend(leftovers::read(&act.context.config.data_dir).remove_entry(&uid));
+            act.sync(ctx);
+        });
     }
 
     fn publish_count(&self) {
-        live::POD_ENTRIES.set(self.workers.len() + self.leftovers.len() + self.finished.len());
+        live::POD_ENTRIES.set(self.workers.len() + self.leftovers.len() + self.finished.len() + self.waiting.len());
     }
 
     /// Returns the reason for rejecting a pod, or `None` if the node admits it.
@@ -218,15 +280,15 @@ impl Kubelet {
         self.leftovers.remove(&uid);
         let version = pod.metadata.resource_version.clone();
         let refused = record.failure.as_ref().is_some_and(|failure| failure.rejected);
-        let static_pod = is_static(&pod).then(|| Arc::clone(&pod));
-        let address = PodWorker::new(
+        let worker = PodWorker::new(
             Arc::clone(&self.context),
-            pod,
+            Arc::clone(&pod),
             vanished,
             record,
             ctx.address().recipient(),
-        )
-        .start();
+        );
+        let removal = Arc::clone(&worker.removal);
+        let address = worker.start();
         self.workers.insert(
             uid,
             Worker {
@@ -234,7 +296,10 @@ impl Kubelet {
                 version,
                 vanished,
                 rejected: refused,
-                static_pod,
+                is_static: is_static(&pod),
+                namespace: pod.metadata.namespace.clone(),
+                name: pod.metadata.name.clone(),
+                removal,
             },
         );
     }
@@ -310,16 +375,21 @@ impl Handler<WorkerFinished> for Kubelet {
     type Result = ();
 
     fn handle(&mut self, finished: WorkerFinished, ctx: &mut Self::Context) {
-        let worker = self.workers.remove(&finished.uid);
-        if self
-            .pods
-            .objects()
+        let is_unfinished = |worker: &Worker| *worker.removal.lock() != Removal::Finished;
+        if self.workers.get(&finished.uid).is_some_and(is_unfinished) {
+            return self.restart_worker_later(finished.uid, ctx);
+        }
+        let had_vanished = self.workers.remove(&finished.uid).is_some_and(|worker| worker.vanished);
+        let pods = self.pods.objects();
+        let is_listed = pods
             .values()
-            .any(|pod| pod.metadata.uid.as_ref() == Some(&finished.uid))
-        {
+            .any(|pod| pod.metadata.uid.as_ref() == Some(&finished.uid));
+        // A restore of the store can bring back a pod that had vanished. It then starts again.
+        let has_returned = is_listed && had_vanished;
+        if is_listed && !has_returned {
             self.finished.insert(finished.uid);
         }
-        if worker.is_some_and(|worker| worker.static_pod.is_some()) {
+        if has_returned || !self.waiting.is_empty() {
             self.sync(ctx);
         }
         self.context.watched.prune();

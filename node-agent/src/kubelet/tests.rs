@@ -256,3 +256,79 @@ fn a_deleted_pod_whose_record_was_lost_is_cleaned_up() {
         wait_until(|| leftovers.iter().all(|path| !path.parent().unwrap().exists())).await;
     });
 }
+
+#[test]
+fn a_pod_waits_until_the_earlier_pod_of_its_name_has_stopped() {
+    actix::System::new().block_on(async {
+        let node = Node::start().await;
+        std::fs::write(node.dir.path().join("logs"), "").unwrap();
+        let mut publisher = None;
+        let pods = Reflector::derive(Default::default(), |new| {
+            publisher = Some(new);
+            Box::pin(async {})
+        });
+        let with_uid = |uid: &str| {
+            let mut pod = Arc::unwrap_or_clone(pod(1, &Value::Null));
+            pod.metadata.uid = Some(uid.to_owned());
+            pod
+        };
+        let publish = |uid: &str| {
+            let objects = [(("n".to_owned(), "p".to_owned()), Arc::new(with_uid(uid)))];
+            publisher.as_ref().unwrap().publish(objects.into(), true);
+        };
+        // This node has no capacity, so it rejects every pod that it has no record of.
+        let dir = node.dir.path();
+        let record = dir.join("pods/first/record.json");
+        std::fs::create_dir_all(dir.join("pods/first")).unwrap();
+        std::fs::write(dir.join("pods/first/pod.json"), json!(with_uid("first")).to_string()).unwrap();
+        std::fs::write(&record, json!(PodRecord::default()).to_string()).unwrap();
+        let kubelet = Kubelet::new(Arc::clone(&node.context), pods).start();
+        let exists = |path: &str| dir.join(path).exists();
+        publish("first");
+        wait_until(|| exists("memory/first/v/token")).await;
+
+        // A worker saves its pod as soon as it starts. The cleanup of the first pod fails here, which must not block
+        // its successor for ever.
+        publish("second");
+        let replaced = async {
+            while !exists("pods/second") {
+                tokio::task::yield_now().await;
+            }
+            assert!(!exists("memory/first/v/token"), "the first pod still has its volumes");
+        };
+        tokio::time::timeout(TIMEOUT, replaced).await.unwrap();
+
+        // A restore brings the first pod back while its worker is still removing it.
+        publish("first");
+        kubelet.send(super::messages::PodsChanged).await.unwrap();
+        std::fs::remove_file(dir.join("logs")).unwrap();
+        let is_admitted_again = || std::fs::read_to_string(&record).is_ok_and(|text| text.contains("OutOf"));
+        wait_until(|| !exists("pods/second") && is_admitted_again()).await;
+    });
+}
+
+#[test]
+fn a_worker_can_be_dropped_with_its_runtime() {
+    let system = actix::System::new();
+    let (node, worker) = system.block_on(async {
+        let node = Node::start().await;
+        let worker = node.worker().await;
+        (node, worker)
+    });
+    // Tokio catches a panic in the worker's `stopped`, so only the hook sees it.
+    let has_panicked = Arc::new(std::sync::atomic::AtomicBool::new(false));
+    let (flag, thread, default_hook) = (
+        Arc::clone(&has_panicked),
+        std::thread::current().id(),
+        std::panic::take_hook(),
+    );
+    std::panic::set_hook(Box::new(move |panic| {
+        flag.fetch_or(
+            std::thread::current().id() == thread,
+            std::sync::atomic::Ordering::Relaxed,
+        );
+        default_hook(panic);
+    }));
+    drop((system, worker, node));
+    assert!(!has_panicked.load(std::sync::atomic::Ordering::Relaxed));
+}

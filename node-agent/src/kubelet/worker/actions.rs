@@ -115,8 +115,20 @@ impl PodWorker {
         }));
     }
 
+    /// Asks the runtime, because the pod's record may have been lost.
+    fn has_running_container(&self) -> bool {
+        let (prefix, containers) = (format!("{}.", self.uid()), self.context.runtime.list_containers());
+        let mut own = containers
+            .iter()
+            .filter(|container| container.sandbox_id.starts_with(&prefix));
+        own.any(|container| container.state == trierarch_runtime::ContainerState::Running)
+    }
+
     pub(super) fn on_effect_done(&mut self, key: EffectKey, result: EffectResult, ctx: &mut ActorContext<Self>) {
         self.live.in_flight.remove(&key);
+        if self.vanished && key == EffectKey::CleanUp && !self.has_running_container() {
+            *self.removal.lock() = super::Removal::Stopped;
+        }
         let now = clock::now();
         match result {
             EffectResult::Volumes(Ok(sources)) => {

@@ -17,6 +17,7 @@ use std::time::Duration;
 use actix::{Actor, ActorContext as _, AsyncContext, Context as ActorContext, Handler, Recipient, SpawnHandle};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
+use parking_lot::Mutex;
 use trierarch_api::departure;
 
 use super::context::{Context, PodSources};
@@ -27,7 +28,7 @@ use super::decide::{restart, restart_all};
 use super::messages::{WorkerEvent, WorkerFinished};
 use crate::pod::backoff::{Backoff, KUBELET, SETUP_FAILURE};
 use crate::pod::observed::{EffectKey, Live, PodFailure, PodRecord, SandboxRecord};
-use crate::task::Task;
+use crate::task::{self, Task};
 use crate::{clock, live, metrics, threads};
 
 /// The mailbox capacity. A pod has only a few events at a time, and the kubelet resends events that did not fit.
@@ -36,6 +37,17 @@ const MAILBOX_CAPACITY: usize = 256;
 const RETRY_DELAY: SignedDuration = SignedDuration::from_secs(1);
 /// The longest time for which a deleted pod keeps running while Services still route traffic to it.
 const HOLD_MAX: SignedDuration = SignedDuration::from_secs(departure::HOLD_MAX.as_secs().cast_signed());
+
+/// How far a worker has come with removing a pod that no longer exists in the API.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Removal {
+    /// The pod's containers may be running.
+    #[default]
+    Pending,
+    /// The containers have stopped, and the removal of the pod's files and mounts has been tried.
+    Stopped,
+    Finished,
+}
 
 pub struct PodWorker {
     context: Arc<Context>,
@@ -77,6 +89,8 @@ pub struct PodWorker {
     /// When the pod arrived, until all its containers have started. It is `None` for a pod that ran before.
     starting_since: Option<std::time::Instant>,
     parent: Recipient<WorkerFinished>,
+    /// The kubelet reads this.
+    pub(super) removal: Arc<Mutex<Removal>>,
     _counted: live::Counted,
 }
 
@@ -128,6 +142,7 @@ impl PodWorker {
             wake_timer: None,
             pacer: Pacer::default(),
             parent,
+            removal: Arc::default(),
             _counted: live::POD_WORKERS.count(),
         }
     }
@@ -143,6 +158,7 @@ impl PodWorker {
     /// Decides on the next actions, starts them, reports the status and schedules the next wake-up.
     fn reconcile(&mut self, ctx: &mut ActorContext<Self>) {
         if self.vanished && self.live.cleaned {
+            *self.removal.lock() = Removal::Finished;
             return ctx.stop();
         }
         if !self.needs_sources() {
@@ -361,7 +377,8 @@ impl Actor for PodWorker {
         self.probes.clear();
         metrics::probes::forget_pod(&uid);
         // `send` waits for free capacity in the mailbox, so the kubelet never keeps the entry of a stopped worker.
-        tokio::spawn(self.parent.send(WorkerFinished { uid }));
+        let sent = self.parent.send(WorkerFinished { uid });
+        task::spawn_unless_exiting(async move { _ = sent.await });
     }
 }
 
