@@ -72,8 +72,11 @@ prepare_tests() {
   local initdb
   initdb=$(compgen -G '/usr/lib/postgresql/*/bin/initdb' | tail -n 1)
   initdb=${initdb:-/nonexistent/initdb}
+  local faketime
+  faketime=$(compgen -G '/usr/lib/*/faketime/libfaketime.so.1' | tail -n 1)
   # An installed kubectl is kept. Debian's is old (1.20), but the tests work with either.
   install_missing nft:nftables ip:iproute2 curl:curl skopeo:skopeo "$busybox:busybox-static" conntrack:conntrack iptables:iptables \
     mmdebstrap:mmdebstrap mkfs.ext4:e2fsprogs losetup:mount setpriv:util-linux kubectl:kubernetes-client git:git ssh-agent:openssh-client \
-    "$initdb:postgresql" jq:jq openssl:openssl chromium-headless-shell:chromium-headless-shell
+    "$initdb:postgresql" jq:jq openssl:openssl chromium-headless-shell:chromium-headless-shell \
+    "${faketime:-/nonexistent/libfaketime}:libfaketime"
 }

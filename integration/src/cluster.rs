@@ -11,12 +11,13 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
 
+use crate::panics::Logs;
 use crate::wait::until;
 
 /// The time that a killed process may take to exit.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A test cluster. Dropping it runs `trierarch down`.
+/// A test cluster. Dropping it runs `trierarch down`, and panics if one of its logs contains a panic.
 pub struct Cluster {
     binary: PathBuf,
     data_dir: PathBuf,
@@ -487,8 +488,18 @@ impl Cluster {
     /// Tears the cluster down with `trierarch down`.
     ///
     /// # Errors
-    /// Returns an error with the output of `down` if it fails.
+    /// Returns an error with the output of `down` if it fails, or if one of the cluster's logs contains a panic.
     pub fn down(&mut self) -> Result<String> {
+        let logs = self.open_logs();
+        let printed = self.remove()?;
+        logs.check().map(|()| printed)
+    }
+
+    fn open_logs(&self) -> Logs {
+        Logs::open(&self.data_dir.join("log"))
+    }
+
+    fn remove(&mut self) -> Result<String> {
         let printed = succeed(&mut self.trierarch(&["down", "--images"]))?;
         self.up = false;
         Ok(printed)
@@ -497,10 +508,17 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
-        if self.up
-            && let Err(error) = self.down()
-        {
+        if !self.up {
+            return;
+        }
+        let logs = self.open_logs();
+        if let Err(error) = self.remove() {
             eprintln!("could not take the cluster down: {error:#}");
+        }
+        match logs.check() {
+            Ok(()) => {}
+            Err(error) if std::thread::panicking() => eprintln!("{error:#}"),
+            Err(error) => panic!("{error:#}"),
         }
     }
 }

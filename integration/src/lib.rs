@@ -6,6 +6,7 @@
 //! - [`load`] is a write load whose responses [`history`] and [`linearizability`] check.
 //! - [`small_disk`] is a disk that can be filled, [`network_faults`] breaks links, and [`busy`] generates CPU load.
 //! - [`elections`] observes Raft elections, and [`traces`] finds what a cluster leaves on the host.
+//! - [`panics`] finds panics in logs, and [`image`] builds and pushes small images.
 //! - [`offline`] keeps all traffic of a test on the machine.
 //! - [`options`] parses the command line of benchmarks.
 
@@ -20,11 +21,13 @@ pub mod cluster;
 mod deprecated;
 pub mod elections;
 pub mod history;
+pub mod image;
 pub mod linearizability;
 pub mod load;
 pub mod network_faults;
 pub mod offline;
 pub mod options;
+pub mod panics;
 pub mod small_disk;
 pub mod stalls;
 pub mod steps;

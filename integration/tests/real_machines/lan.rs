@@ -6,6 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
 use trierarch_integration::cluster::{fail, succeed};
+use trierarch_integration::panics;
 use trierarch_integration::wait::until;
 
 use crate::TIMEOUT;
@@ -50,6 +51,12 @@ pub(crate) fn fails_on(number: u8, script: &str, reason: &str) -> Result<()> {
     Ok(())
 }
 
+/// Checks the journal of a running machine for panics, including those of earlier boots and their shutdowns.
+fn check_journal(number: u8) -> Result<()> {
+    let journal = run_on(number, "journalctl -u 'trierarch-*' -o cat")?;
+    panics::check(&format!("the journal of m{number}"), &journal)
+}
+
 /// The running machines, by number.
 #[derive(Default)]
 pub(crate) struct Lan(BTreeMap<u8, Child>);
@@ -61,6 +68,10 @@ impl Lan {
             machine(&["boot", &number.to_string()]).stdin(Stdio::null()).spawn()?,
         );
         retry_on(number, "systemctl is-active multi-user.target").map(drop)
+    }
+
+    pub(crate) fn check_journals(&mut self) -> Result<()> {
+        self.0.keys().copied().try_for_each(check_journal)
     }
 
     /// Shuts the machine down through systemd, and waits until it is off.
@@ -75,6 +86,7 @@ impl Lan {
     }
 
     pub(crate) fn cut_power(&mut self, number: u8) -> Result<()> {
+        check_journal(number)?;
         succeed(&mut machine(&["off", &number.to_string()]))?;
         self.0.remove(&number).context("the machine is already off")?.wait()?;
         Ok(())

@@ -91,6 +91,7 @@ fn main() -> Result<ExitCode> {
                 step(lan).inspect_err(|_| no_failure_yet = false)
             });
         }
+        steps.always("no_journal_contains_a_panic", Lan::check_journals);
         return Ok(steps.finish());
     }
     succeed(&mut machine(&["clean"]))?;

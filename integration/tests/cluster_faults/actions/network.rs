@@ -1,0 +1,92 @@
+//! Faults of the network. Packets are dropped on the switch, so a machine cannot notice or remove the rules.
+
+use std::process::Command;
+
+use anyhow::Result;
+use trierarch_integration::cluster::succeed;
+
+use super::{Action, Effect, Resource};
+use crate::machine::MEMBERS;
+use crate::schedule::Step;
+use crate::world::World;
+
+/// Cuts a machine off from all others, in one direction, only from the masters or only from the nodes.
+pub(super) const PARTITION: Action = Action {
+    name: "partition",
+    targets: &MEMBERS,
+    variants: &["all", "inbound", "outbound", "masters", "nodes"],
+    effect: Effect::Outage,
+    needs: &[Resource::Network],
+    weight: 4,
+    begin: |_, step| match step.variant {
+        "inbound" => drop_packets(step, Some("*"), None, 100),
+        "outbound" => drop_packets(step, None, Some("*"), 100),
+        "masters" => drop_packets(step, Some("m*"), Some("m*"), 100),
+        "nodes" => drop_packets(step, Some("n*"), Some("n*"), 100),
+        _ => drop_packets(step, Some("*"), Some("*"), 100),
+    },
+    end: Some(heal),
+    ..Action::PLAIN
+};
+
+/// Drops a share of a machine's packets in both directions.
+pub(super) const LOSS: Action = Action {
+    name: "loss",
+    targets: &MEMBERS,
+    variants: &["10%", "30%", "60%"],
+    effect: Effect::Degraded,
+    needs: &[Resource::Network],
+    begin: |_, step| drop_packets(step, Some("*"), Some("*"), step.variant.trim_end_matches('%').parse()?),
+    end: Some(heal),
+    ..Action::PLAIN
+};
+
+/// Gives a running machine its other address, which it then keeps.
+pub(super) const NEW_ADDRESS: Action = Action {
+    name: "new-address",
+    targets: &MEMBERS,
+    effect: Effect::Outage,
+    needs: &[Resource::Process, Resource::Membership],
+    work_seconds: 15,
+    begin: |world, step| {
+        let (host, addresses) = (world.host(step.machine()), step.machine().addresses());
+        host.set_address(addresses[usize::from(host.address() == addresses[0])])
+    },
+    ..Action::PLAIN
+};
+
+/// Drops packets that the target receives from the machines matching `from`, and sends to those matching `to`. ARP still
+/// works, so that senders get no error.
+fn drop_packets(step: &Step, from: Option<&str>, to: Option<&str>, percent: u8) -> Result<()> {
+    let target = step.machine();
+    let peers = |side: &str, pattern: &str| {
+        if pattern == "*" {
+            String::new()
+        } else {
+            format!("{side} \"{pattern}\"")
+        }
+    };
+    let inbound = from.map(|from| format!("oifname {target} {}", peers("iifname", from)));
+    let outbound = to.map(|to| format!("iifname {target} {}", peers("oifname", to)));
+    let chance = if percent < 100 {
+        format!("numgen random mod 100 < {percent}")
+    } else {
+        String::new()
+    };
+    let rules: String = inbound
+        .into_iter()
+        .chain(outbound)
+        .map(|link| format!("{link} ether type ip {chance} drop; "))
+        .collect();
+    nft(&format!(
+        "table bridge {target} {{ chain faults {{ type filter hook forward priority 0; {rules} }}; }}"
+    ))
+}
+
+fn heal(_: &World, step: &Step) -> Result<()> {
+    nft(&format!("delete table bridge {}", step.machine()))
+}
+
+fn nft(script: &str) -> Result<()> {
+    succeed(Command::new("nft").arg(script)).map(drop)
+}

@@ -1,0 +1,42 @@
+//! While a majority of the masters is healthy, writes succeed and every Ready node works, within the bound.
+
+use super::{Invariant, State};
+use crate::actions::Effect;
+use crate::machine::Machine;
+use crate::timeline::{Check, Event};
+
+pub(super) struct Progress;
+
+/// Returns whether a node has been Ready for a whole bound. A degraded node may be Ready and yet slow.
+fn must_work(state: &State, node: Machine) -> bool {
+    let is_degraded = state
+        .active()
+        .any(|started| started.step.action.effect == Effect::Degraded && started.step.target == Some(node));
+    !is_degraded
+        && state
+            .ready_since(node)
+            .is_some_and(|since| since + state.bound <= state.now)
+}
+
+impl Invariant for Progress {
+    fn observe(&mut self, state: &State, _: &Event) -> Result<(), String> {
+        let must_pass = |check| match check {
+            Check::Write => true,
+            Check::NewPod(node) | Check::Dns(node) => must_work(state, node),
+            // All pods of the site may be on another node.
+            Check::Site(node) => must_work(state, node) && state.impaired().into_iter().all(Machine::is_master),
+        };
+        match state
+            .overdue()
+            .find(|(check, ..)| state.has_healthy_majority() && must_pass(*check))
+        {
+            None => Ok(()),
+            Some((check, failure, _)) => Err(format!(
+                "{check} has failed for {:.1?} {}: {}",
+                state.now - failure.since,
+                state.circumstances(),
+                failure.reason
+            )),
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Observes the processes of the site's containers in `/proc`, so that it does not rely on what the agents report.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::machine::Machine;
+use crate::timeline::{Container, Event};
+use crate::world::World;
+use crate::world::site::{IDLE, MARKER};
+
+/// Returns the container whose main process this is. The app that scales to zero may stop at any time, and is ignored.
+fn container(pid: u32) -> Option<Container> {
+    let command = std::fs::read_to_string(format!("/proc/{pid}/cmdline")).ok()?;
+    let ["sh", _, _, MARKER, app, node, pod, ""] = command.split('\0').collect::<Vec<_>>()[..] else {
+        return None;
+    };
+    // A subshell has the same arguments, but is not PID 1 of the container.
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
+    let is_main = status
+        .lines()
+        .any(|line| line.starts_with("NSpid:") && line.ends_with("\t1"));
+    (is_main && app != IDLE).then_some(Container {
+        app: app.to_owned(),
+        node: Machine::named(node)?,
+        pod: pod.to_owned(),
+    })
+}
+
+pub(super) fn observe(world: &World) {
+    let mut known: BTreeMap<u32, Container> = BTreeMap::new();
+    world.every(Duration::from_secs(1), || {
+        for (_, stopped) in known.extract_if(.., |pid, known| container(*pid).as_ref() != Some(known)) {
+            world.record(Event::ContainerStopped(stopped));
+        }
+        let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        for pid in entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
+            if let Some(started) = container(pid).filter(|_| !known.contains_key(&pid)) {
+                world.record(Event::ContainerStarted(started.clone()));
+                known.insert(pid, started);
+            }
+        }
+    });
+}
