@@ -6,7 +6,8 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use trierarch_client::{Client, Error, Request, Response};
 
-const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+/// The media type of an image's manifest.
+pub const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const BLOB: &str = "application/octet-stream";
 const COMMANDS: [&str; 11] = [
     "sh", "cat", "sleep", "httpd", "wget", "nslookup", "yes", "head", "true", "sync", "timeout",
@@ -65,7 +66,20 @@ impl Image {
     /// # Errors
     /// Returns an error if busybox is not installed.
     pub fn new(repository: &str, content: &[u8]) -> Result<Self> {
-        let busybox = std::fs::read("/bin/busybox").context("this test needs the package busybox-static")?;
+        Self::build(repository, &[], content)
+    }
+
+    /// Like [`Image::new`], but the content is also appended to busybox, so that a node has neither layer yet.
+    ///
+    /// # Errors
+    /// Returns an error if busybox is not installed.
+    pub fn without_shared_layers(repository: &str, content: &[u8]) -> Result<Self> {
+        Self::build(repository, content, content)
+    }
+
+    fn build(repository: &str, busybox_suffix: &[u8], content: &[u8]) -> Result<Self> {
+        let mut busybox = std::fs::read("/bin/busybox").context("this test needs the package busybox-static")?;
+        busybox.extend_from_slice(busybox_suffix);
         let base = with_digest(layer("bin/busybox", &busybox, &COMMANDS)?);
         let unique = with_digest(layer("own", content, &[])?);
         let architecture = if cfg!(target_arch = "aarch64") {
@@ -92,6 +106,18 @@ impl Image {
             blobs: [config, base, unique],
             manifest: manifest.to_string().into_bytes(),
         })
+    }
+
+    /// Returns the manifest.
+    pub fn manifest(&self) -> &[u8] {
+        &self.manifest
+    }
+
+    /// Returns the digest and the content of the configuration, and then of each layer.
+    pub fn blobs(&self) -> impl Iterator<Item = (&str, &[u8])> {
+        self.blobs
+            .iter()
+            .map(|(digest, content)| (digest.as_str(), content.as_slice()))
     }
 
     /// Returns the path of the layer with `/own`, relative to the content store.

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, anyhow, ensure};
+use anyhow::{Context as _, Result, anyhow};
 use trierarch_integration::panics::Logs;
 use trierarch_integration::steps::Steps;
 
@@ -40,6 +40,10 @@ fn perform(world: &World, position: usize, step: &Step) -> Result<()> {
         members.into_iter().try_for_each(|machine| world.settle(machine))?;
     }
     enter(Phase::Finished);
+    // The report finds the panic again. Stopping here keeps the later steps out of the shortened schedule.
+    if Logs::open(&world.log_dir()).check().is_err() {
+        world.advance_to(Stage::Aborted);
+    }
     Ok(())
 }
 
@@ -98,14 +102,14 @@ pub(crate) fn run(directory: &Path, settings: Settings) -> Result<ExitCode> {
     if set_up.is_ok() {
         observe_and_perform(&world, &schedule);
     }
-    let violations = world.violations();
-    if set_up.is_err() || !violations.is_empty() {
+    let (violations, is_complete) = (world.violations(), world.stage() == Stage::Concluding);
+    if !is_complete {
         diagnosis::save_state(&world);
     }
 
     let mut results = vec![("the_cluster_and_the_site_start", set_up)];
     // The run ends at the first violation, so the other invariants have no result then.
-    if results[0].1.is_ok() && violations.is_empty() {
+    if is_complete {
         results.extend(Checker::names().into_iter().map(|name| (name, Ok(()))));
     }
     results.extend(
@@ -128,12 +132,6 @@ pub(crate) fn run(directory: &Path, settings: Settings) -> Result<ExitCode> {
     for (position, (name, result)) in results.into_iter().enumerate() {
         steps.record(name, result, if position == 0 { set_up_after } else { world.now() });
     }
-    let code = steps.finish();
-    ensure!(
-        MEMBERS
-            .into_iter()
-            .all(|machine| world.host(machine).cut_power(0).is_ok()),
-        "a machine did not stop"
-    );
-    Ok(code)
+    // The machines end with the namespaces.
+    Ok(steps.finish())
 }

@@ -23,6 +23,8 @@ pub(crate) enum Phase {
 pub(crate) enum Check {
     /// A master acknowledges a write.
     Write,
+    /// The master delivers the changes to a watch, or ends the watch.
+    Watch(Machine),
     /// The node pulls a new image, starts a pod from it, and applies a new route and a new policy.
     NewPod(Machine),
     /// A pod on the node resolves the name of a Service.
@@ -100,7 +102,7 @@ impl Check {
 
     pub(crate) fn node(self) -> Option<Machine> {
         match self {
-            Self::Write => None,
+            Self::Write | Self::Watch(_) => None,
             Self::NewPod(node) | Self::Dns(node) | Self::Site(node) => Some(node),
         }
     }
@@ -110,6 +112,7 @@ impl fmt::Display for Check {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Write => write!(f, "the write check"),
+            Self::Watch(master) => write!(f, "the watch check on {master}"),
             Self::NewPod(node) => write!(f, "the new pod check on {node}"),
             Self::Dns(node) => write!(f, "the DNS check on {node}"),
             Self::Site(node) => write!(f, "the site check on {node}"),

@@ -5,6 +5,7 @@ mod credentials;
 mod damage;
 mod disk;
 mod members;
+mod mirror;
 mod network;
 mod process;
 mod workloads;
@@ -29,6 +30,7 @@ pub(crate) const FAULTS: &[&Action] = &[
     &disk::FULL,
     &damage::DAMAGE,
     &workloads::ODD_POD,
+    &mirror::PARTIAL_MIRROR,
 ];
 
 pub(crate) const OPERATIONS: &[&Action] = &[

@@ -10,7 +10,7 @@ pub(crate) const ALL: &[(&str, fn())] = crate::named![
     a_writer_that_returns_is_found,
     a_stopped_container_needs_a_recent_reason,
     a_ready_node_that_does_not_work_is_found,
-    no_progress_is_demanded_without_a_majority_or_a_ready_node,
+    no_progress_is_demanded_without_a_majority_or_of_a_faulty_node,
     dns_may_fail_only_while_the_agent_is_away,
     a_diagnosis_must_name_the_impaired_machine,
     a_crash_or_a_stuck_step_is_found,
@@ -133,33 +133,36 @@ fn a_ready_node_that_does_not_work_is_found() {
     );
 }
 
-fn no_progress_is_demanded_without_a_majority_or_a_ready_node() {
+fn no_progress_is_demanded_without_a_majority_or_of_a_faulty_node() {
     let held = |position, text| (1, step(position, text, Phase::Holding));
     let (fails, later) = ((2, failing(NEW_POD)), (60, Event::Tick));
-    check(
-        &[held(0, "kill m1"), held(1, "pause m2"), fails.clone(), later.clone()],
-        None,
-    );
-    check(&[held(0, "loss n1 60%"), fails.clone(), later.clone()], None);
-    check(
-        &[
-            fails.clone(),
-            (5, Event::Ready(Node(1), false)),
-            (40, Event::Ready(Node(1), true)),
-            later.clone(),
-        ],
-        None,
-    );
-    check(
-        &[
+    let ready = |seconds, is_ready| (seconds, Event::Ready(Node(1), is_ready));
+    let excused = [
+        vec![held(0, "kill m1"), held(1, "pause m2"), fails.clone()],
+        vec![held(0, "loss n1 60%"), fails.clone()],
+        vec![held(0, "pause n1"), fails.clone(), ready(5, false), ready(40, true)],
+    ];
+    let not_excused = [
+        vec![
             held(0, "loss n2 60%"),
             held(1, "kill m1"),
             held(2, "loss m1 10%"),
-            fails,
-            later,
+            fails.clone(),
         ],
-        Some("ready_nodes"),
-    );
+        vec![held(0, "pause n1"), fails.clone()],
+        vec![
+            held(0, "kill m1"),
+            (1, step(1, "kill n1", Phase::Settling)),
+            fails,
+            ready(5, false),
+        ],
+    ];
+    for (timelines, expected) in [(excused, None), (not_excused, Some("ready_nodes"))] {
+        for mut events in timelines {
+            events.push(later.clone());
+            check(&events, expected);
+        }
+    }
 }
 
 fn dns_may_fail_only_while_the_agent_is_away() {

@@ -5,6 +5,7 @@ pub(crate) mod diagnosis;
 pub(crate) mod new_pod;
 pub(crate) mod nodes;
 pub(crate) mod tests;
+mod watches;
 pub(crate) mod witness;
 pub(crate) mod writes;
 
@@ -18,6 +19,7 @@ pub(crate) fn start<'scope>(scope: &'scope Scope<'scope, '_>, world: &'scope Wor
         containers::observe,
         diagnosis::observe,
         nodes::observe_readiness,
+        watches::beat,
         witness::observe,
     ] {
         scope.spawn(move || observe(world));
@@ -27,6 +29,7 @@ pub(crate) fn start<'scope>(scope: &'scope Scope<'scope, '_>, world: &'scope Wor
         scope.spawn(move || nodes::observe_site(world, node));
     }
     for master in MASTERS {
+        scope.spawn(move || watches::observe(world, master));
         scope.spawn(move || writes::observe(world, master));
     }
 }

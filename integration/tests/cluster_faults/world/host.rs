@@ -27,6 +27,8 @@ pub(crate) const DISK_BYTES: u64 = 1 << 30;
 pub(crate) const VOLUMES_DIR: &str = "/var/lib/trierarch/agent/volumes";
 /// A master's images need timestamps, which a `FaultFs` does not store.
 pub(crate) const MASTER_IMAGES_DIR: &str = "/var/lib/images";
+/// The name of a node's `registries.yaml`, for [`Host::write`].
+pub(crate) const REGISTRIES_FILE: &str = "registries.yaml";
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 /// The time after which a command is killed, and the limit for booting and stopping.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -108,11 +110,12 @@ impl Host {
             power: Mutex::new(None),
         };
         host.set_clock("+0")?;
+        host.write(REGISTRIES_FILE, "{}")?;
         Ok(host)
     }
 
-    /// Replaces a file in one step, because the machine may read it at any time.
-    fn write(&self, name: &str, content: &str) -> Result<()> {
+    /// Replaces one of the files that configure the machine. That is atomic, because the machine may read it at any time.
+    pub(crate) fn write(&self, name: &str, content: &str) -> Result<()> {
         let new = self.directory.join(format!("{name}.new"));
         std::fs::write(&new, content)?;
         Ok(std::fs::rename(new, self.directory.join(name))?)
@@ -290,7 +293,12 @@ impl Host {
         let role = if self.machine.is_master() {
             format!("server --config /dev/null --images-dir {MASTER_IMAGES_DIR}")
         } else {
-            format!("agent --config /dev/null --cgroup-parent {}", self.cgroup)
+            let registries = self.directory.join(REGISTRIES_FILE);
+            format!(
+                "agent --config /dev/null --cgroup-parent {} --private-registry {}",
+                self.cgroup,
+                registries.display()
+            )
         };
         let mut words = vec!["env".to_owned()];
         words.extend(self.clock_variables.iter().cloned());

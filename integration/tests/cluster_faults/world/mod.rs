@@ -35,7 +35,7 @@ pub(crate) enum Stage {
     Running,
     /// All steps have finished, and the observers stop.
     Concluding,
-    /// An invariant was violated, and everything stops.
+    /// An invariant was violated or a log contains a panic, and everything stops.
     Aborted,
 }
 
@@ -155,7 +155,9 @@ impl World {
     }
 
     pub(crate) fn report_if_stuck(&self, outcome: Result<()>) {
-        if let Err(error) = outcome {
+        if let Err(error) = outcome
+            && self.stage() != Stage::Aborted
+        {
             self.record(Event::Stuck(format!("{error:#}")));
         }
     }

@@ -25,6 +25,8 @@ pub(crate) const WEB: &str = "web";
 pub(crate) const DB: &str = "db";
 pub(crate) const IDLE: &str = "idle";
 const CLIENT: &str = "client";
+/// The ConfigMap that the watches follow.
+pub(crate) const HEARTBEAT: &str = "heartbeat";
 /// The argument by which the test finds the main processes of the containers. The app, node and pod follow it.
 pub(crate) const MARKER: &str = "site-container";
 /// The repository of the site's first image.
@@ -105,6 +107,7 @@ fn objects(world: &World) -> Vec<(String, Value)> {
             format!("{CORE}/secrets"),
             json!({"metadata": {"name": "settings"}, "stringData": {"password": "first"}}),
         ),
+        (format!("{CORE}/configmaps"), json!({"metadata": {"name": HEARTBEAT}})),
         (format!("{CORE}/persistentvolumeclaims"), claim(IDLE)),
         (format!("{CORE}/services"), service(WEB)),
         (format!("{CORE}/services"), service(IDLE)),
