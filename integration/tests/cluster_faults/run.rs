@@ -89,6 +89,7 @@ fn observe_and_perform(world: &World, schedule: &Schedule) {
         world.advance_to(Stage::Concluding);
     });
     if world.stage() == Stage::Concluding {
+        world.record(Event::ObserversStopped);
         world.report_if_stuck(conclude(world).context("after the last step"));
     }
 }

@@ -69,6 +69,8 @@ pub(crate) enum Event {
     Passing(Check),
     /// A check does not pass at present, for this reason.
     Failing(Check, String),
+    /// The observers have stopped, so their last results say nothing about the time that follows.
+    ObserversStopped,
     /// The problems that `health` and `why` reported, and the machines that they name.
     Diagnosis {
         started: Duration,
@@ -146,6 +148,7 @@ impl Entry {
             Event::Exited(machine, code) => format!("the process of {machine} exited with code {code}"),
             Event::Ready(node, true) => format!("{node} is Ready"),
             Event::Ready(node, false) => format!("{node} is not known to be Ready"),
+            Event::ObserversStopped => "the observers stopped".to_owned(),
             Event::Passing(check) => format!("{check} passes"),
             Event::Failing(check, reason) => format!("{check} fails: {reason}"),
             Event::Diagnosis { problems, .. } if problems.is_empty() => "health and why report nothing".to_owned(),

@@ -1,7 +1,6 @@
 //! Operations on the cluster's members.
 
 use anyhow::{Result, ensure};
-use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use super::{Action, Effect, Resource, Stops};
@@ -100,10 +99,14 @@ fn add(world: &World, step: &Step) -> Result<()> {
 
 fn leave(world: &World, step: &Step) -> Result<()> {
     let host = world.host(step.machine());
-    world.persist("the machine to leave", || host.trierarch("leave"))?;
-    host.stop(Signal::SIGKILL)?;
+    world.persist("the machine to leave", || {
+        // With systemd, the command disables the unit.
+        host.disable();
+        host.trierarch("leave").or_else(|error| host.start().and(Err(error)))
+    })?;
     let left = host.shell("find /var/lib/trierarch -name '*.pem' -o -name bundle.json")?;
     ensure!(left.is_empty(), "leave has kept these keys: {left}");
-    host.shell("sync")?;
+    // A `FaultFs` ignores a sync of the whole file system, but not that of a directory.
+    host.shell("sync /var/lib/trierarch; sync --file-system /var/lib")?;
     host.cut_power(step.pick)
 }

@@ -70,6 +70,7 @@ impl State {
             }
             Event::Exited(machine, _) => drop(self.restarted.insert(*machine, self.now)),
             Event::Ready(node, is_ready) => drop(self.ready.insert(*node, (*is_ready, self.now))),
+            Event::ObserversStopped => self.failing.clear(),
             Event::Passing(check) => drop(self.failing.remove(check)),
             Event::Failing(check, reason) => {
                 let since = self.failing.get(check).map_or(self.now, |failure| failure.since);

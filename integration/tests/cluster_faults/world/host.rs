@@ -313,6 +313,11 @@ impl Host {
         self.write("enabled", "")
     }
 
+    /// Leaves the master or agent running, but does not start it again.
+    pub(crate) fn disable(&self) {
+        self.remove("enabled");
+    }
+
     /// Sends a signal to the master or agent.
     pub(crate) fn signal(&self, signal: Signal) -> Result<()> {
         self.shell(&format!("kill -s {signal} \"$(</run/service.pid)\""))
@@ -321,7 +326,7 @@ impl Host {
 
     /// Stops the master or agent with this signal, and waits until it has exited. Pods keep running.
     pub(crate) fn stop(&self, signal: Signal) -> Result<()> {
-        self.remove("enabled");
+        self.disable();
         let mut is_sent = false;
         until(
             &format!("the process of {} to exit after {signal}", self.machine),
