@@ -9,7 +9,7 @@ use trierarch_integration::panics::Logs;
 use trierarch_integration::steps::Steps;
 
 use crate::checker::Checker;
-use crate::machine::MEMBERS;
+use crate::machine::{MEMBERS, Machine};
 use crate::observers::{self, diagnosis, new_pod, witness, writes};
 use crate::schedule::{Schedule, Step};
 use crate::timeline::{Event, Phase};
@@ -108,6 +108,11 @@ pub(crate) fn run(directory: &Path, settings: Settings) -> Result<ExitCode> {
         diagnosis::save_state(&world);
     }
 
+    // If the machines outlived the test's file systems, their logs would end with misleading errors.
+    for machine in Machine::all() {
+        let _ends_with_the_namespaces = world.host(machine).cut_power(0);
+    }
+
     let mut results = vec![("the_cluster_and_the_site_start", set_up)];
     // The run ends at the first violation, so the other invariants have no result then.
     if is_complete {
@@ -133,6 +138,5 @@ pub(crate) fn run(directory: &Path, settings: Settings) -> Result<ExitCode> {
     for (position, (name, result)) in results.into_iter().enumerate() {
         steps.record(name, result, if position == 0 { set_up_after } else { world.now() });
     }
-    // The machines end with the namespaces.
     Ok(steps.finish())
 }

@@ -36,7 +36,8 @@ async fn follow(world: &World, master: Machine, client: &Client) -> Result<(), E
             Ok(_) => break,
             Err(_silent) => {
                 client.raw(Request::get("/livez")).await?;
-                if world.state(|state| !state.failing.contains_key(&Check::Write)) {
+                let is_beating = world.stage() == Stage::Running;
+                if is_beating && world.state(|state| !state.failing.contains_key(&Check::Write)) {
                     world.report(
                         Check::Watch(master),
                         Err(anyhow!("the watch is open and misses changes")),
