@@ -53,7 +53,7 @@ pub(crate) fn fails_on(number: u8, script: &str, reason: &str) -> Result<()> {
 
 /// Checks the journal of a running machine for panics, including those of earlier boots and their shutdowns.
 fn check_journal(number: u8) -> Result<()> {
-    let journal = run_on(number, "journalctl -u 'trierarch-*' -o cat")?;
+    let journal = run_on(number, "journalctl -o cat")?;
     panics::check(&format!("the journal of m{number}"), &journal)
 }
 
