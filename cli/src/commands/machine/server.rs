@@ -211,8 +211,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         extras.on_serving = Some(Box::new(move || {
             // A service's output goes to the journal, which must not contain tokens.
             let result = instance
-                .write_kubeconfig()
-                .and_then(|()| instance.save())
+                .save()
+                .and_then(|()| instance.write_kubeconfig())
                 .and_then(|()| {
                     if instance.is_service {
                         Ok(())
