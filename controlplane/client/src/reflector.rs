@@ -258,12 +258,14 @@ async fn list<T: DeserializeOwned + Send + Sync>(
     let mut objects = Reflected::new();
     tracked.forget_skipped(|_| true);
     for item in list.items {
-        insert(
-            &mut objects,
-            serde_json::from_str(item).map_err(decode_failure)?,
-            trim,
-            tracked,
-        );
+        let (key, outcome) = match serde_json::from_str::<Value>(item) {
+            Ok(object) => (key(&object), to_cached(object, trim)),
+            Err(error) => (key_of_text(item), Err(error)),
+        };
+        // Without its previous version, the object would look deleted.
+        let cached = outcome.map_err(|error| skip(&key, &error, tracked));
+        let cached = cached.ok().or_else(|| shared.objects.read().get(&key).cloned());
+        objects.extend(cached.map(|object| (key, object)));
         tokio::task::coop::consume_budget().await;
     }
     shared.replace(objects);
@@ -317,16 +319,24 @@ async fn watch<T: DeserializeOwned + Send + Sync>(
             version = event_version.to_owned();
         }
         let changed_key = key(event.object());
-        let mut current = shared.objects.write();
-        match event {
-            WatchEvent::Added(object) | WatchEvent::Modified(object) => {
-                insert(Arc::make_mut(&mut current), object, trim, tracked)
-            }
-            WatchEvent::Deleted(_) => {
-                Arc::make_mut(&mut current).remove(&changed_key);
-            }
+        let changed = match event {
+            WatchEvent::Added(object) | WatchEvent::Modified(object) => match to_cached(object, trim) {
+                Ok(object) => Some(object),
+                Err(error) => {
+                    skip(&changed_key, &error, tracked);
+                    shared.set_version(&version);
+                    continue;
+                }
+            },
+            WatchEvent::Deleted(_) => None,
             WatchEvent::Bookmark(_) => continue,
-        }
+        };
+        tracked.forget_skipped(|key| key == (&changed_key.0, &changed_key.1));
+        let mut current = shared.objects.write();
+        match changed {
+            Some(object) => Arc::make_mut(&mut current).insert(changed_key.clone(), object),
+            None => Arc::make_mut(&mut current).remove(&changed_key),
+        };
         if let Some(keys) = &mut *shared.changed_keys.lock() {
             keys.insert(changed_key);
         }
@@ -358,22 +368,36 @@ fn key(object: &Value) -> (String, String) {
     (text("namespace"), text("name"))
 }
 
-fn insert<T: DeserializeOwned>(objects: &mut Reflected<T>, mut object: Value, trim: &Trim<T>, tracked: &Tracked) {
-    let key = key(&object);
+/// Returns the key of an object that cannot be parsed as a whole, for example because it is nested too deeply.
+fn key_of_text(json: &str) -> (String, String) {
+    #[derive(Default, serde::Deserialize)]
+    #[serde(default)]
+    struct Names {
+        namespace: String,
+        name: String,
+    }
+    #[derive(serde::Deserialize)]
+    struct Object {
+        metadata: Names,
+    }
+    let Names { namespace, name } =
+        serde_json::from_str(json).map_or_else(|_| Names::default(), |object: Object| object.metadata);
+    (namespace, name)
+}
+
+fn to_cached<T: DeserializeOwned>(mut object: Value, trim: &Trim<T>) -> serde_json::Result<Arc<T>> {
     // `managedFields` makes up half of most objects, and only the API server needs it.
     if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
     }
-    match decode(object) {
-        Ok(mut typed) => {
-            trim(&mut typed);
-            objects.insert(key, Arc::new(typed));
-        }
-        Err(error) => {
-            tracing::warn!(namespace = key.0, name = key.1, %error, "Ignored an object that cannot be decoded");
-            tracked.skipped(&key, error.to_string());
-        }
-    }
+    let mut typed = decode(object)?;
+    trim(&mut typed);
+    Ok(Arc::new(typed))
+}
+
+fn skip(key: &(String, String), error: &serde_json::Error, tracked: &Tracked) {
+    tracing::warn!(namespace = key.0, name = key.1, %error, "Ignored an object that cannot be decoded");
+    tracked.skipped(key, error.to_string());
 }
 
 /// Decodes an object. The API accepts a condition without a time, which some Rust types require. Such a condition is
@@ -391,6 +415,7 @@ fn decode<T: DeserializeOwned>(mut object: Value) -> serde_json::Result<T> {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
 
     use super::*;
 
@@ -404,9 +429,9 @@ mod tests {
         assert_eq!(decode::<Value>(object.clone()).unwrap(), object);
     }
 
-    #[tokio::test]
-    async fn backs_off_when_the_server_closes_every_watch_immediately() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    /// Starts a reflector of a server that the test plays with [`respond`].
+    async fn start<T: DeserializeOwned + Send + Sync + 'static>() -> (TcpListener, Client, Reflector<T>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let _installed = rustls::crypto::ring::default_provider().install_default();
         let config = crate::Config {
             servers: vec![format!("http://{}", listener.local_addr().unwrap())],
@@ -415,17 +440,72 @@ mod tests {
             user_agent: "test".to_owned(),
             timeout: Duration::from_secs(60),
         };
+        let client = Client::new(config).unwrap();
+        (listener, client.clone(), Reflector::start(client, "/things"))
+    }
+
+    async fn respond(listener: &TcpListener, body: &str) {
+        let (mut stream, _) = listener.accept().await.unwrap();
+        assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
+        let response = format!(
+            "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
+            body.len()
+        );
+        stream.write_all(response.as_bytes()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn an_object_that_cannot_be_decoded_affects_only_itself() {
+        #[derive(serde::Deserialize)]
+        struct Thing {
+            size: u8,
+        }
+        let thing = |name: &str, size: &str| format!(r#"{{"metadata":{{"name":"{name}"}},"size":{size}}}"#);
+        let list = |items: &[String]| format!(r#"{{"items":[{}]}}"#, items.join(","));
+        let event = |kind: &str, object: String| format!("{{\"type\":\"{kind}\",\"object\":{object}}}\n");
+        let deep = "[".repeat(200) + &"]".repeat(200);
+        let (listener, client, reflector) = start::<Thing>().await;
+        let report = client.freshness().subscribe();
+        let state = || {
+            let sizes = reflector
+                .objects()
+                .iter()
+                .map(|((_, name), thing)| format!("{name}={}", thing.size))
+                .collect::<Vec<_>>();
+            let skipped = report
+                .borrow()
+                .undecodable
+                .iter()
+                .map(|object| object.name.clone())
+                .collect::<Vec<_>>();
+            [sizes.join(" "), skipped.join(" ")]
+        };
+        respond(&listener, &list(&[thing("a", "1"), thing("b", "1")])).await;
+        respond(&listener, &event("MODIFIED", thing("a", &deep))).await;
+        respond(
+            &listener,
+            &list(&[thing("a", &deep), thing("b", "2"), thing("c", "-1")]),
+        )
+        .await;
+        respond(&listener, "").await;
+        assert_eq!(state(), ["a=1 b=2", "a c"]);
+        let events = [
+            ("MODIFIED", thing("b", "-1")),
+            ("MODIFIED", thing("a", "3")),
+            ("DELETED", thing("c", "-1")),
+        ];
+        respond(&listener, &events.map(|(kind, object)| event(kind, object)).concat()).await;
+        respond(&listener, "").await;
+        assert_eq!(state(), ["a=3 b=2", "b"]);
+    }
+
+    #[tokio::test]
+    async fn backs_off_when_the_server_closes_every_watch_immediately() {
         let started_at = tokio::time::Instant::now();
-        let _reflector = Reflector::<Value>::start(Client::new(config).unwrap(), "/things");
+        let (listener, _client, _reflector) = start::<Value>().await;
         // The list, and four watches with pauses of 50, 100 and 200 ms between them.
         for body in ["{}", "", "", "", ""] {
-            let (mut stream, _) = listener.accept().await.unwrap();
-            assert!(stream.read(&mut [0; 4096]).await.unwrap() > 0);
-            let response = format!(
-                "HTTP/1.1 200 OK\r\nconnection: close\r\ncontent-length: {}\r\n\r\n{body}",
-                body.len()
-            );
-            stream.write_all(response.as_bytes()).await.unwrap();
+            respond(&listener, body).await;
         }
         assert!(started_at.elapsed() >= Duration::from_millis(350));
     }
