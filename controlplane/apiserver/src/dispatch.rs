@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use trierarch_api::{ApiError, Kind, ObjectKey, Reason, Subresource, Verb};
+use trierarch_raft::Record;
 
 use crate::aggregation;
-use crate::apiserver::ApiServer;
+use crate::apiserver::{ApiServer, object_of};
 use crate::audit::Trail;
 use crate::authenticate::Headers;
 use crate::authenticate::identity::{UNAUTHENTICATED, User};
@@ -217,21 +218,23 @@ fn weight(server: &ApiServer, call: &ApiRequest, info: &RequestInfo) -> usize {
     if info.name.is_empty() || !matches!(info.verb.as_str(), "get" | "update" | "patch" | "delete") {
         return body_weight;
     }
-    let stored = server
+    body_weight + stored_record(server, info).map_or(0, |record| record.value.len())
+}
+
+/// Returns the record of the object that a request names.
+fn stored_record(server: &ApiServer, info: &RequestInfo) -> Option<Arc<Record>> {
+    let kind = server
         .registry
-        .by_resource(&info.group, &info.version, &info.resource)
-        .and_then(|kind| {
-            let namespace = if kind.namespaced_scope() {
-                info.namespace.as_str()
-            } else {
-                ""
-            };
-            server
-                .store
-                .view()
-                .get(&ObjectKey::bytes_of(&kind.storage(), namespace, &info.name))
-        });
-    body_weight + stored.map_or(0, |record| record.value.len())
+        .by_resource(&info.group, &info.version, &info.resource)?;
+    let namespace = if kind.namespaced_scope() {
+        info.namespace.as_str()
+    } else {
+        ""
+    };
+    server
+        .store
+        .view()
+        .get(&ObjectKey::bytes_of(&kind.storage(), namespace, &info.name))
 }
 
 /// An authorized request that owns all its data, so that it can move to another thread.
@@ -280,6 +283,7 @@ impl OwnedRequest {
             // The handler may have caught up with a keyring that has an unavailable key.
             outage::check_request(&server.registry, info)?;
         }
+        let response = response.map_err(|error| report_unreadable(server, info, error));
         let mut warnings = call.warnings.lock().to_vec();
         let deprecated = server
             .registry
@@ -294,6 +298,18 @@ impl OwnedRequest {
             warnings,
         ))
     }
+}
+
+/// Replaces "not found" for an object that exists but cannot be decoded, which a client must not take for deleted.
+fn report_unreadable(server: &ApiServer, info: &RequestInfo, error: ApiError) -> ApiError {
+    let is_unreadable = |record: Arc<Record>| object_of(&server.registry, &record).is_none();
+    if error.reason != Reason::NotFound || !stored_record(server, info).is_some_and(is_unreadable) {
+        return error;
+    }
+    let (resource, name) = (&info.resource, &info.name);
+    ApiError::internal(format!(
+        "{resource} {name:?} is stored but cannot be decoded: see the master's log"
+    ))
 }
 
 fn timeout(options: &Options) -> Result<Duration, ApiError> {

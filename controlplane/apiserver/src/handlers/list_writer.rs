@@ -104,7 +104,9 @@ impl Writer {
         let tail = head.split_off(head.len() - "]}".len());
         let (writer, now, mut items, mut is_first) = (self.clone(), crate::clock::now(), items.into_iter(), true);
         let write_item = move |out: &mut BytesMut| {
-            let Some(record) = items.next() else { return false };
+            let Some(record) = items.find(|record| writer.is_readable(record)) else {
+                return false;
+            };
             if !std::mem::take(&mut is_first) {
                 out.put_u8(b',');
             }
@@ -118,6 +120,18 @@ impl Writer {
         }
     }
 
+    /// Returns whether a record's bytes are sent as they are, without decoding them.
+    fn is_sent_as_stored(&self, record: &Record) -> bool {
+        self.format.form == Form::Object && self.kind.stored_as.is_none() && envelope::key_id(&record.value).is_none()
+    }
+
+    /// Returns false for a damaged record, which would make the whole list unreadable. A record is not decoded only for
+    /// this check, because that would cost more than the rest of the list.
+    fn is_readable(&self, record: &Record) -> bool {
+        let is_unchecked = record.parsed.get().is_none() && self.is_sent_as_stored(record);
+        (is_unchecked && record.value.starts_with(b"{")) || object_in(&self.server.registry, record).is_some()
+    }
+
     fn json_item(&self, record: &Record, now: Timestamp, out: &mut BytesMut) {
         let Self {
             server,
@@ -125,7 +139,7 @@ impl Writer {
             format: chosen,
             include,
         } = self;
-        if chosen.form == Form::Object && kind.stored_as.is_none() && envelope::key_id(&record.value).is_none() {
+        if self.is_sent_as_stored(record) {
             return object::splice(&record.value, record.split, record.revision, out);
         }
         let Some(object) = object_in(&server.registry, record) else {

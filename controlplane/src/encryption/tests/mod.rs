@@ -230,6 +230,37 @@ async fn a_new_identity_deletes_the_old_join_tokens_even_if_it_can_decrypt_them(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_damaged_object_is_an_error_that_affects_only_itself() {
+    let (dir, bundle) = (tempfile::tempdir().unwrap(), new_bundle());
+    let master = Master::alone(dir.path(), &bundle, Config::default()).await.unwrap();
+    let (handle, client) = master.serve();
+    let path = "/api/v1/namespaces/shop/secrets";
+    let mut events = client.watch(path).await.unwrap();
+    let damaged = super::put("/secrets/shop/a".into(), &"not an object").unwrap();
+    let txn = super::txn(Vec::new(), vec![damaged]);
+    master.store.txn(txn, super::TIMEOUT).await.unwrap();
+    master.create("secrets", "b", "text").await;
+
+    let event = futures::StreamExt::next(&mut events).await.unwrap().unwrap();
+    assert_eq!(event.object()["metadata"]["name"], "b");
+    let list: serde_json::Value = client.get(path).await.unwrap();
+    assert_eq!(list["items"].as_array().unwrap().len(), 1);
+    let get = async |name| {
+        client
+            .get::<serde_json::Value>(&format!("{path}/{name}"))
+            .await
+            .unwrap_err()
+    };
+    assert!(get("a").await.to_string().contains("cannot be decoded") && get("c").await.is_not_found());
+    let (snapshot, secrets) = (master.local().snapshot(), GroupResource::new("", "secrets"));
+    assert!(snapshot.list(&secrets, None).len() == 1 && !snapshot.has_failed_read());
+    assert!(snapshot.get(&secrets, "shop", "a").is_none() && snapshot.has_failed_read());
+    drop((events, client));
+    handle.stop().await;
+    master.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn objects_follow_the_configuration_from_provider_to_provider() {
     let (dir, bundle, text) = (tempfile::tempdir().unwrap(), new_bundle(), marker(200));
     let (path, socket) = (dir.path().join("master"), dir.path().join("kms"));
