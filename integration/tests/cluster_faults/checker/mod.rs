@@ -3,6 +3,7 @@
 mod containers;
 mod diagnosis;
 mod dns;
+mod one_copy;
 mod one_writer;
 mod progress;
 mod records;
@@ -29,6 +30,7 @@ fn invariants() -> Vec<(&'static str, Box<dyn Invariant>)> {
     vec![
         ("no_acknowledged_write_is_lost", Box::<writes::Writes>::default()),
         ("no_synced_record_is_lost", Box::<records::Records>::default()),
+        ("no_pod_runs_twice_on_a_node", Box::<one_copy::OneCopy>::default()),
         ("a_claim_has_one_writer", Box::<one_writer::OneWriter>::default()),
         ("no_container_stops_without_a_reason", Box::new(containers::Containers)),
         (

@@ -8,6 +8,7 @@ pub(crate) const ALL: &[(&str, fn())] = crate::named![
     a_lost_write_is_found_unless_a_restore_discarded_it,
     a_lost_record_is_found,
     a_writer_that_returns_is_found,
+    a_second_copy_of_a_container_is_found,
     a_stopped_container_needs_a_recent_reason,
     a_ready_node_that_does_not_work_is_found,
     no_progress_is_demanded_without_a_majority_or_of_a_faulty_node,
@@ -83,6 +84,29 @@ fn a_writer_that_returns_is_found() {
     let turns = |writers: [&str; 4]| writers.map(|writer| (1, Event::Synced(record(writer, 1))));
     check(&turns(["a", "a", "b", "c"]), None);
     check(&turns(["a", "b", "b", "a"]), Some("one_writer"));
+}
+
+fn a_second_copy_of_a_container_is_found() {
+    let on = |number| Container {
+        app: "db".to_owned(),
+        node: Node(number),
+        pod: "db-0".to_owned(),
+    };
+    let (started, rollout) = (
+        |number| (1, Event::ContainerStarted(on(number))),
+        step(0, "rollout db", Phase::Beginning),
+    );
+    check(
+        &[
+            started(1),
+            (1, rollout),
+            (1, Event::ContainerStopped(on(1))),
+            started(1),
+            started(2),
+        ],
+        None,
+    );
+    check(&[started(1), started(1)], Some("twice"));
 }
 
 fn a_stopped_container_needs_a_recent_reason() {

@@ -29,15 +29,17 @@ fn container(pid: u32) -> Option<Container> {
 pub(super) fn observe(world: &World) {
     let mut known: BTreeMap<u32, Container> = BTreeMap::new();
     world.every(Duration::from_secs(1), || {
+        let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+        let new = pids.filter(|pid| !known.contains_key(pid));
+        let started: Vec<_> = new.filter_map(|pid| Some((pid, container(pid)?))).collect();
+        // This comes second, so that a container that has stopped before its successor started is recorded that way.
         for (_, stopped) in known.extract_if(.., |pid, known| container(*pid).as_ref() != Some(known)) {
             world.record(Event::ContainerStopped(stopped));
         }
-        let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-        for pid in entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()) {
-            if let Some(started) = container(pid).filter(|_| !known.contains_key(&pid)) {
-                world.record(Event::ContainerStarted(started.clone()));
-                known.insert(pid, started);
-            }
+        for (pid, container) in started {
+            world.record(Event::ContainerStarted(container.clone()));
+            known.insert(pid, container);
         }
     });
 }
