@@ -92,7 +92,8 @@ impl Image {
             "rootfs": {"type": "layers", "diff_ids": [base.0, unique.0]},
         });
         let config = with_digest(config.to_string().into_bytes());
-        let descriptor = |media: &str, (digest, blob): &(String, Vec<u8>)| json!({"mediaType": media, "digest": digest, "size": blob.len()});
+        let descriptor =
+            |media: &str, blob: &(String, Vec<u8>)| json!({"mediaType": media, "digest": blob.0, "size": blob.1.len()});
         let layers: Value = [&base, &unique]
             .iter()
             .map(|layer| descriptor("application/vnd.oci.image.layer.v1.tar", layer))

@@ -60,7 +60,8 @@ impl Sandbox {
                 "--kill-child",
                 "--mount-proc",
             ])
-            // The shell is PID 1, so that it reaps orphans. A PID namespace cannot end while it has an unreaped process.
+            // The shell is PID 1, so that it reaps orphans. A PID namespace cannot end while it has an unreaped
+            // process.
             .args(["bash", "-c", r#""$@"; exit"#, "bash"])
             .arg(std::env::current_exe()?)
             .args(std::env::args_os().skip(1))

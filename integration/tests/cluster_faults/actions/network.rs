@@ -55,8 +55,8 @@ pub(super) const NEW_ADDRESS: Action = Action {
     ..Action::PLAIN
 };
 
-/// Drops packets that the target receives from the machines matching `from`, and sends to those matching `to`. ARP still
-/// works, so that senders get no error.
+/// Drops packets that the target receives from the machines matching `from`, and sends to those matching `to`. ARP
+/// still works, so that senders get no error.
 fn drop_packets(step: &Step, from: Option<&str>, to: Option<&str>, percent: u8) -> Result<()> {
     let target = step.machine();
     let peers = |side: &str, pattern: &str| {

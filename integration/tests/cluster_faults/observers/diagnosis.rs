@@ -1,5 +1,5 @@
-//! Runs `trierarch health` and `trierarch why` when a check has failed for longer than the bound, and finds the machines
-//! that they name.
+//! Runs `trierarch health` and `trierarch why` when a check has failed for longer than the bound, and finds the
+//! machines that they name.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -1,5 +1,5 @@
-//! Tests in rounds whether a node still does what it is told. Each round pushes a new image, starts a pod from it on the
-//! node, and waits until the node applies a new Ingress and a new NetworkPolicy for that pod.
+//! Tests in rounds whether a node still does what it is told. Each round pushes a new image, starts a pod from it on
+//! the node, and waits until the node applies a new Ingress and a new NetworkPolicy for that pod.
 
 use std::net::Ipv4Addr;
 use std::sync::atomic::{AtomicU64, Ordering};

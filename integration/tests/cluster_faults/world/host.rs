@@ -114,7 +114,8 @@ impl Host {
         Ok(host)
     }
 
-    /// Replaces one of the files that configure the machine. That is atomic, because the machine may read it at any time.
+    /// Replaces one of the files that configure the machine. That is atomic, because the machine may read it at any
+    /// time.
     pub(crate) fn write(&self, name: &str, content: &str) -> Result<()> {
         let new = self.directory.join(format!("{name}.new"));
         std::fs::write(&new, content)?;

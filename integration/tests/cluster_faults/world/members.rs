@@ -51,7 +51,8 @@ impl World {
             .set_options(&format!("{} --token {}", joins.join(" "), self.token(machine)?))
     }
 
-    /// Restarts an agent with the current token, which the manual demands of a node that has other CAs than the masters.
+    /// Restarts an agent with the current token, which the manual demands of a node that has other CAs than the
+    /// masters.
     pub(crate) fn restart_with_token(&self, node: Machine) -> Result<()> {
         self.persist("the join token", || self.renew_join_options(node))?;
         self.record(Event::Restarted(node));

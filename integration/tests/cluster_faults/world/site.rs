@@ -84,7 +84,8 @@ fn workload(app: &str, template: &Value, mut spec: Value) -> Value {
 /// Returns a rule of an Ingress that sends the requests for `HOST.test` to a Service.
 pub(crate) fn rule(host: &str, service: &str, port: u16) -> Value {
     let backend = json!({"service": {"name": service, "port": {"number": port}}});
-    json!({"host": format!("{host}.test"), "http": {"paths": [{"path": "/", "pathType": "Prefix", "backend": backend}]}})
+    let path = json!({"path": "/", "pathType": "Prefix", "backend": backend});
+    json!({"host": format!("{host}.test"), "http": {"paths": [path]}})
 }
 
 /// Returns the site's objects with their collections.
