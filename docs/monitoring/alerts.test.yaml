@@ -166,3 +166,23 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, node: n1, condition: Degraded, reason: ProxyFailed}
       exp_annotations: {summary: "n1 is degraded: ProxyFailed."}
+- interval: 1m
+  input_series:
+  - {series: 'trierarch_master_stale{instance="m1"}', values: 0x20 1x40}
+  alert_rule_test:
+  - {alertname: TrierarchRaftMasterStale, eval_time: 20m, exp_alerts: []}
+  - alertname: TrierarchRaftMasterStale
+    eval_time: 40m
+    exp_alerts:
+    - exp_labels: {severity: critical, instance: m1}
+      exp_annotations: {summary: "m1 cannot serve current data, and has sent its clients away."}
+- interval: 1m
+  input_series:
+  - {series: 'trierarch_encryption_failing{instance="m1"}', values: 0x20 1x40}
+  alert_rule_test:
+  - {alertname: TrierarchRaftEncryptionFailing, eval_time: 20m, exp_alerts: []}
+  - alertname: TrierarchRaftEncryptionFailing
+    eval_time: 40m
+    exp_alerts:
+    - exp_labels: {severity: warning, instance: m1}
+      exp_annotations: {summary: "The KMS plugin of m1, or a change of its data keys, is failing."}

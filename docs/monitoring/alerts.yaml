@@ -8,6 +8,18 @@ groups:
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.instance }} has no leader with a quorum, and cannot write."
+  - alert: TrierarchRaftMasterStale
+    expr: trierarch_master_stale == 1
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.instance }} cannot serve current data, and has sent its clients away."
+  - alert: TrierarchRaftEncryptionFailing
+    expr: trierarch_encryption_failing == 1 or trierarch_encryption_key_unavailable == 1
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "The KMS plugin of {{ $labels.instance }}, or a change of its data keys, is failing."
   - alert: TrierarchRaftVoterDown
     expr: trierarch_raft_members{role="voter"} > ignoring (role) trierarch_raft_responsive_voters
     for: 5m

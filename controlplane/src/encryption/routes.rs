@@ -21,7 +21,11 @@ impl Encryption {
     }
 }
 
-async fn status(encryption: web::Data<Encryption>) -> HttpResponse {
+/// Responds with the status. With the query `problems`, it has only that field, which costs nothing to produce.
+async fn status(request: HttpRequest, encryption: web::Data<Encryption>) -> HttpResponse {
+    if request.query_string() == "problems" {
+        return HttpResponse::Ok().json(serde_json::json!({"problems": encryption.problem.lock().as_slice()}));
+    }
     // The status reads every record, which takes too long for a thread that serves connections.
     let status = tokio::task::spawn_blocking(move || encryption.status()).await;
     match status.map_err(anyhow::Error::from).flatten() {

@@ -128,6 +128,14 @@ pub fn log_syncs(status: &Value) -> Option<Outcome> {
     disk_speed(Duration::from_millis(status["recent_log_sync_ms"].as_u64()?))
 }
 
+/// Checks a master's encryption status. A KMS plugin can fail long before the master needs it.
+pub fn encryption(status: &Value) -> Option<Outcome> {
+    Some(Outcome::failure(
+        status["problems"][0].as_str()?,
+        "repair this master's KMS plugin; trierarch encryption status shows all masters",
+    ))
+}
+
 /// Returns a warning if another machine's clock is off. Its reading may be up to `age_seconds` old.
 pub fn clock(skew_seconds: i64, age_seconds: i64) -> Option<Outcome> {
     let is_tolerated = (-SKEW_SECONDS_MAX - age_seconds..=SKEW_SECONDS_MAX).contains(&skew_seconds);

@@ -24,29 +24,33 @@ pub(super) async fn cluster(cluster: &ClusterMasters, own: Option<Master>) -> Ve
     let masters = Vec::from_iter(cluster.masters.iter().chain(&own));
     let probe = async |master: &Master| {
         let client = cluster.client(master, LIST_TIMEOUT)?;
-        let (status, readiness) = tokio::join!(cluster.status(master), readiness(&client));
-        Ok::<_, Error>((status?, readiness?, client))
+        let quick_client = cluster.quick_client(master)?;
+        let encryption = quick_client.get::<Value>("/raft/v1/encryption?problems");
+        let (status, readiness, encryption) = tokio::join!(cluster.status(master), readiness(&client), encryption);
+        Ok::<_, Error>((status?, readiness?, client, encryption.unwrap_or_default()))
     };
     let probes = join_all(masters.iter().map(|master| probe(master))).await;
     let serving = probes
         .iter()
         .flatten()
-        .find(|(_, readiness, _)| readiness.problem.is_none());
+        .find(|(_, readiness, ..)| readiness.problem.is_none());
     let mut checks = Vec::new();
     for (master, probe) in masters.iter().zip(&probes) {
         let subject = format!("master {} at {}", master.name, master.address);
         match probe {
-            Ok((status, readiness, _)) => {
+            Ok((status, readiness, _, encryption)) => {
                 checks.push(checks::master(status, readiness, serving.is_some()).for_subject(&subject));
                 checks.extend(checks::log_syncs(status).map(|slow| slow.for_subject(format!("disk of {subject}"))));
                 checks.extend(clock(readiness, &subject));
+                let encryption = checks::encryption(encryption);
+                checks.extend(encryption.map(|failure| failure.for_subject(format!("encryption on {subject}"))));
             }
             Err(error) => checks.push(checks::silent_master(&master.name, error).for_subject(subject)),
         }
     }
     checks.push(checks::redundancy(cluster.masters.len()).for_subject("number of masters"));
     match serving {
-        Some((_, _, client)) => checks.extend(nodes(client).await.unwrap_or_else(|error| failed("nodes", &error))),
+        Some((_, _, client, _)) => checks.extend(nodes(client).await.unwrap_or_else(|error| failed("nodes", &error))),
         None => checks.push(unchecked("nodes")),
     }
     checks
