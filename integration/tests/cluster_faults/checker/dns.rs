@@ -1,8 +1,8 @@
-//! A node whose agent runs resolves names for its pods, whatever happens to the masters and the other nodes.
+//! A node's pods resolve names, whatever happens to the masters, to the other nodes or to the node's own agent.
 
 use super::{Invariant, State};
-use crate::actions::{Resource, Stops};
-use crate::timeline::{Check, Event, Phase};
+use crate::actions::Stops;
+use crate::timeline::{Check, Event};
 
 pub(super) struct Dns;
 
@@ -12,22 +12,15 @@ impl Invariant for Dns {
         let limit = state.bound / 2;
         for (check, failure) in &state.failing {
             let Check::Dns(node) = *check else { continue };
-            let restarted = state.restarted.get(&node).copied().unwrap_or_default();
-            if failure.since.max(restarted) + limit > state.now {
-                continue;
-            }
-            let is_excused = state.recent(limit).any(|started| {
-                let (action, is_target) = (started.step.action, started.step.target == Some(node));
-                let is_agent_away = action.needs.contains(&Resource::Process)
-                    && (started.phase < Phase::Settling || started.since + limit > state.now);
-                action.stops == Stops::Everything || (is_target && (action.stops == Stops::OnTarget || is_agent_away))
-            });
-            if !is_excused {
-                return Err(format!(
-                    "{check} has failed for {:.1?} {}",
-                    state.now - failure.since,
-                    state.circumstances()
-                ));
+            let may_be_stopped = || {
+                state.recent(limit).any(|started| match started.step.action.stops {
+                    Stops::Everything => true,
+                    stops => stops == Stops::OnTarget && started.step.target == Some(node),
+                })
+            };
+            if failure.since + limit <= state.now && !may_be_stopped() {
+                let time = state.now - failure.since;
+                return Err(format!("{check} has failed for {time:.1?} {}", state.circumstances()));
             }
         }
         Ok(())

@@ -37,7 +37,7 @@ fn invariants() -> Vec<(&'static str, Box<dyn Invariant>)> {
             "ready_nodes_work_while_a_majority_is_healthy",
             Box::new(progress::Progress),
         ),
-        ("dns_does_not_depend_on_other_machines", Box::new(dns::Dns)),
+        ("dns_works_without_masters_and_agents", Box::new(dns::Dns)),
         ("health_or_why_names_the_cause", Box::<diagnosis::Diagnosis>::default()),
         ("the_cluster_recovers_by_the_manual", Box::new(recovery::Recovery)),
     ]

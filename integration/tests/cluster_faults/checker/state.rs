@@ -36,8 +36,6 @@ pub(crate) struct State {
     pub(crate) failing: BTreeMap<Check, Failure>,
     /// For each node, whether it is Ready and since when that has been so.
     pub(crate) ready: BTreeMap<Machine, (bool, Duration)>,
-    /// The last time at which each master or agent was restarted by the test, or exited.
-    pub(crate) restarted: BTreeMap<Machine, Duration>,
 }
 
 impl State {
@@ -64,11 +62,7 @@ impl State {
                     },
                 );
             }
-            Event::Restarted(machine) => {
-                self.changed = self.now;
-                self.restarted.insert(*machine, self.now);
-            }
-            Event::Exited(machine, _) => drop(self.restarted.insert(*machine, self.now)),
+            Event::Restarted(_) | Event::Rewound(_) => self.changed = self.now,
             Event::Ready(node, is_ready) => drop(self.ready.insert(*node, (*is_ready, self.now))),
             Event::ObserversStopped => self.failing.clear(),
             Event::Passing(check) => drop(self.failing.remove(check)),

@@ -12,7 +12,7 @@ pub(crate) const ALL: &[(&str, fn())] = crate::named![
     a_stopped_container_needs_a_recent_reason,
     a_ready_node_that_does_not_work_is_found,
     no_progress_is_demanded_without_a_majority_or_of_a_faulty_node,
-    dns_may_fail_only_while_the_agent_is_away,
+    dns_may_fail_only_while_its_client_may_be_stopped,
     a_diagnosis_must_name_the_impaired_machine,
     a_crash_or_a_stuck_step_is_found,
 ];
@@ -189,17 +189,18 @@ fn no_progress_is_demanded_without_a_majority_or_of_a_faulty_node() {
     }
 }
 
-fn dns_may_fail_only_while_the_agent_is_away() {
-    let outage = [
-        (1, step(0, "kill m1", Phase::Holding)),
-        (1, step(1, "kill m2", Phase::Holding)),
-        (2, step(2, "kill n1", Phase::Holding)),
-        (3, failing(Check::Dns(Node(1)))),
-        (50, Event::Tick),
-        (50, step(2, "kill n1", Phase::Settling)),
-    ];
-    check(&[&outage[..], &[(64, Event::Tick)]].concat(), None);
-    check(&[&outage[..], &[(66, Event::Tick)]].concat(), Some("dns"));
+fn dns_may_fail_only_while_its_client_may_be_stopped() {
+    let during = |text, seconds| {
+        [
+            (1, step(0, text, Phase::Holding)),
+            (3, failing(Check::Dns(Node(1)))),
+            (seconds, Event::Tick),
+        ]
+    };
+    check(&during("kill n1", 17), None);
+    check(&during("power-cut n1", 20), None);
+    check(&during("kill n1", 20), Some("dns"));
+    check(&during("power-cut n2", 20), Some("dns"));
 }
 
 fn a_diagnosis_must_name_the_impaired_machine() {

@@ -80,6 +80,20 @@ impl<'a> Round<'a> {
         }
     }
 
+    /// Like [`Round::wait`], but gives up if the pod is deleted, as the deletion of its Node or an eviction does.
+    fn wait_while_pod_exists(&self, what: &str, attempt: impl Fn() -> Result<()>) -> Result<()> {
+        self.wait(what, || {
+            let Err(error) = attempt() else { return Ok(Ok(())) };
+            let pod = self.world.get(&format!("{CORE}/pods/{}", self.name))?;
+            let has_ended = pod["status"]["phase"] == "Failed" || !pod["metadata"]["deletionTimestamp"].is_null();
+            if has_ended {
+                Ok(Err(error.context("the pod has ended")))
+            } else {
+                Err(error)
+            }
+        })?
+    }
+
     fn create(&self, collection: &str, spec: Value) -> Result<()> {
         let labels = json!({"prober": self.prober, "round": self.name});
         let object = json!({"metadata": {"name": self.name, "labels": labels}, "spec": spec});
@@ -156,13 +170,13 @@ impl<'a> Round<'a> {
         )?;
         let rules = ports.map(|port| site::rule(&format!("{}-{port}", self.name), &self.name, port));
         self.create(&format!("{NETWORKING}/ingresses"), json!({"rules": rules}))?;
-        self.wait("its route", || {
+        self.wait_while_pod_exists("its route", || {
             ports.into_iter().try_for_each(|port| self.fetch(port, FETCH_TIMEOUT))
         })?;
 
         let policy = json!({"podSelector": {"matchLabels": selector}, "ingress": [{"ports": [{"port": OPEN_PORT}]}]});
         self.create(&format!("{NETWORKING}/networkpolicies"), policy)?;
-        self.wait("its policy", || {
+        self.wait_while_pod_exists("its policy", || {
             if self.fetch(CLOSED_PORT, BLOCKED_AFTER).is_ok() {
                 bail!("the port that it closes is open");
             }
