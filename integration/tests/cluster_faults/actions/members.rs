@@ -84,13 +84,15 @@ pub(super) const DELETE_NODE: Action = Action {
     stops: Stops::OnTarget,
     shares: &[Resource::Store],
     work_seconds: 15,
-    begin: |world, step| {
-        world.persist("the deletion", || {
-            world.delete(&format!("/api/v1/nodes/{}", step.machine()))
-        })
-    },
+    begin: delete_node,
     ..Action::PLAIN
 };
+
+fn delete_node(world: &World, step: &Step) -> Result<()> {
+    world.persist("the deletion of the Node", || {
+        world.delete(&format!("/api/v1/nodes/{}", step.machine()))
+    })
+}
 
 fn add(world: &World, step: &Step) -> Result<()> {
     world.host(step.machine()).boot()?;
@@ -104,6 +106,10 @@ fn leave(world: &World, step: &Step) -> Result<()> {
         host.disable();
         host.trierarch("leave").or_else(|error| host.start().and(Err(error)))
     })?;
+    if !host.machine.is_master() {
+        // A node may not delete its own Node, so `leave` asks the administrator to do that.
+        delete_node(world, step)?;
+    }
     let left = host.shell("find /var/lib/trierarch -name '*.pem' -o -name bundle.json")?;
     ensure!(left.is_empty(), "leave has kept these keys: {left}");
     // A `FaultFs` ignores a sync of the whole file system, but not that of a directory.
