@@ -80,6 +80,9 @@ pub(crate) fn status(core: &Core) -> Status {
     let metrics = core.metrics();
     let membership = metrics.membership_config.membership();
     let voters: Vec<_> = membership.voter_ids().collect();
+    // A former member is never contacted again, so its last refusal would stay for ever.
+    let mut refused = core.peers.known_peers.refusals();
+    refused.retain(|id, _| membership.get_node(id).is_some());
     Status {
         node_id: core.config.node_id,
         role: role(&metrics).to_owned(),
@@ -113,7 +116,7 @@ pub(crate) fn status(core: &Core) -> Status {
             .collect(),
         log_syncs: core.syncs(),
         heard_ms: silence_ms(core, &metrics),
-        refused: core.peers.known_peers.refusals(),
+        refused,
         no_quorum: core.no_quorum.borrow().clone(),
         abstains: voting_restriction(core),
         read_only: core.disk_full.lock().clone().or_else(|| core.read_only.lock().clone()),
