@@ -34,6 +34,8 @@ use crate::cluster::process::ProcessId;
 pub const RECORD_FILE: &str = "machine.json";
 const PID_FILE: &str = "machine.pid";
 const KUBECONFIG: &str = "kubeconfig";
+/// The port on which an agent serves the masters and the other nodes.
+pub(crate) const STREAMING_PORT: u16 = 10250;
 const USER_AGENT: &str = "trierarch-machine";
 /// The timeout for requests to a master.
 const TIMEOUT: Duration = Duration::from_secs(20);

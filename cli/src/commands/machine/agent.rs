@@ -15,7 +15,7 @@ use trierarch_images::{Auth, Mirror, RegistriesFile};
 use crate::machine::{self, Instance, Networks, Role, address, service};
 
 /// The ports of the streaming server and the DNS server.
-const PORTS: [u16; 2] = [10250, 53];
+const PORTS: [u16; 2] = [crate::machine::STREAMING_PORT, 53];
 
 /// Arguments of `agent`.
 #[derive(clap::Args, Debug)]

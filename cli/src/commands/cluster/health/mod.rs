@@ -4,6 +4,7 @@ mod advice;
 mod checks;
 pub mod gather;
 mod kernel;
+mod peers;
 mod remote;
 
 use std::path::PathBuf;

@@ -9,8 +9,8 @@ use jiff::Timestamp;
 use serde_json::Value;
 use trierarch_client::{Client, Config, Error, Request};
 
-use super::advice;
 use super::checks::{self, Check, Outcome, Readiness};
+use super::{advice, peers};
 use crate::cluster::masters::{ClusterMasters, Master};
 use crate::machine::Instance;
 
@@ -56,7 +56,8 @@ pub(super) async fn cluster(cluster: &ClusterMasters, own: Option<Master>) -> Ve
     checks
 }
 
-/// Checks this host's node, and its connection to each master. A node's credentials can read only its own Node object.
+/// Checks this host's node, and its connections to the masters and the other nodes. A node's credentials can read only
+/// its own Node object in full.
 pub(super) async fn own_node(instance: &Instance) -> anyhow::Result<Vec<Check>> {
     let client = instance.client().await?;
     let probe = async |server: &String| {
@@ -88,6 +89,12 @@ pub(super) async fn own_node(instance: &Instance) -> anyhow::Result<Vec<Check>> 
             Err(error) => failed(&subject, &error),
         }),
         None => checks.push(unchecked(&subject)),
+    }
+    if let Some((_, client)) = serving {
+        checks.extend(match client.get("/api/v1/nodes").await {
+            Ok(nodes) => peers::unreachable(&nodes, &instance.name).await,
+            Err(error) => failed("other nodes", &error),
+        });
     }
     Ok(checks)
 }

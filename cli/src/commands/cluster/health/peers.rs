@@ -1,0 +1,69 @@
+//! Checks that a node can reach other nodes. The masters cannot tell, because both nodes may reach them.
+
+use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
+
+use futures::future::join_all;
+use serde_json::Value;
+use tokio::net::TcpStream;
+use trierarch_api::json::{items, str_field};
+
+use super::checks::{Check, Outcome};
+use crate::machine::STREAMING_PORT;
+
+/// The number of nodes that are checked. In a larger cluster, these are the ones whose names follow this node's.
+const PEERS_MAX: usize = 16;
+/// This leaves time to resend a lost packet twice.
+const TIMEOUT: Duration = Duration::from_millis(3500);
+
+/// Returns a warning for each other node in the list whose agent's port does not respond.
+pub(super) async fn unreachable(nodes: &Value, own_name: &str) -> Vec<Check> {
+    let mut peers = addresses(nodes, own_name);
+    peers.sort_by_key(|(name, _)| (*name < own_name, *name));
+    peers.truncate(PEERS_MAX);
+    let probe = async |(name, address): (&str, IpAddr)| {
+        let problem =
+            match tokio::time::timeout(TIMEOUT, TcpStream::connect(SocketAddr::new(address, STREAMING_PORT))).await {
+                Ok(Ok(_connection)) => return None,
+                // The machine has responded, so the network works.
+                Ok(Err(error)) if error.kind() == std::io::ErrorKind::ConnectionRefused => return None,
+                Ok(Err(error)) => error.to_string(),
+                Err(_elapsed) => "timed out".to_owned(),
+            };
+        let warning = Outcome::Warning {
+            problem: format!("{problem}, so this node may not reach that node's pods"),
+            fix: format!(
+                "if that node is running, check the network and the firewalls between the two nodes (TCP port {STREAMING_PORT})"
+            ),
+        };
+        Some(warning.for_subject(format!("connection to node {name} at {address}")))
+    };
+    join_all(peers.into_iter().map(probe))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+fn addresses<'a>(nodes: &'a Value, own_name: &str) -> Vec<(&'a str, IpAddr)> {
+    let peer = |node: &'a Value| {
+        let internal = items(&node["status"], "addresses").find(|address| address["type"] == "InternalIP")?;
+        let name = Some(str_field(&node["metadata"], "name")).filter(|name| *name != own_name)?;
+        Some((name, str_field(internal, "address").parse().ok()?))
+    };
+    items(nodes, "items").filter_map(peer).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_peers_are_the_other_nodes_that_have_an_address() {
+        let node = |name: &str, kind: &str| json!({"metadata": {"name": name}, "status": {"addresses": [{"type": kind, "address": "127.0.0.2"}]}});
+        let nodes = json!({"items": [node("n1", "InternalIP"), node("n2", "InternalIP"), node("n3", "ExternalIP")]});
+        assert_eq!(addresses(&nodes, "n1"), [("n2", IpAddr::from([127, 0, 0, 2]))]);
+    }
+}
