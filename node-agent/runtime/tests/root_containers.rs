@@ -1108,6 +1108,19 @@ fn sysctls_belong_to_the_pod() {
 }
 
 #[test]
+fn a_container_whose_record_is_damaged_does_not_keep_running_unnoticed() {
+    for record in ["container.json", "started", "../../sandbox.json"] {
+        let fixture = Fixture::with_pod();
+        let id = fixture.start_sleeper();
+        let pid = fixture.runtime.container(&id).unwrap().pid.unwrap();
+        std::fs::write(fixture.dir.path().join("state/pod/c").join(&id).join(record), "").unwrap();
+        let restarted = Fixture::open(fixture.dir.path(), &fixture.parent);
+        assert!(restarted.list_containers().is_empty(), "{record}");
+        assert!(!Path::new(&format!("/proc/{pid}/ns/net")).exists(), "{record}");
+    }
+}
+
+#[test]
 fn pods_outlive_the_agent() {
     let fixture = Fixture::with_pod();
     let id =

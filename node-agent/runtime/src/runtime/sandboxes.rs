@@ -452,9 +452,9 @@ impl Inner {
     }
 
     fn adopt(self: &Arc<Self>, dir: &Path) -> Result<()> {
-        let Some(stored) = records::load::<Stored<SandboxSpec>>(&dir.join("sandbox.json"))? else {
-            tracing::warn!(path = %dir.display(), "Removing a state directory that has no valid sandbox record");
-            let _ = std::fs::remove_dir_all(dir);
+        let stored = records::load::<Stored<SandboxSpec>>(&dir.join("sandbox.json"))?;
+        let Some(stored) = stored.filter(|stored| dir.ends_with(&stored.spec.id)) else {
+            self.discard_sandbox(dir);
             return Ok(());
         };
         let ready = records::read_optional(&dir.join("ready"))?;
@@ -511,6 +511,20 @@ impl Inner {
         Ok(())
     }
 
+    /// Stops and removes a sandbox whose record is missing or damaged. Its containers must not keep running, because
+    /// the caller will start them again.
+    fn discard_sandbox(&self, dir: &Path) {
+        tracing::warn!(path = %dir.display(), "Removing a state directory that has no valid sandbox record");
+        let _has_no_shim = Connection::open(&self.config.sys, dir)
+            .and_then(|connection| connection.request(&Request::Shutdown {}, &[], Some(SHIM_TIMEOUT)));
+        if let Some(id) = dir.file_name()
+            && let Err(error) = self.cgroups.remove(&Self::shim_cgroup(&id.to_string_lossy()))
+        {
+            tracing::warn!(%error, "Could not remove the cgroup of a shim");
+        }
+        let _ = std::fs::remove_dir_all(dir);
+    }
+
     fn adopt_containers(&self, sandbox: &Sandbox) -> Result<()> {
         let containers = sandbox.dir.join("c");
         let entries = match std::fs::read_dir(&containers) {
@@ -519,10 +533,22 @@ impl Inner {
         };
         for entry in entries.filter_map(std::result::Result::ok) {
             let dir = entry.path();
-            let Some(stored) = records::load::<Stored<crate::spec::ContainerSpec>>(&dir.join("container.json"))? else {
+            let stored = records::load::<Stored<crate::spec::ContainerSpec>>(&dir.join("container.json"))?;
+            let (started, exit) = (records::read_start(&dir), records::read_exit(&dir));
+            let is_start_damaged = started.is_none() && exit.is_none() && dir.join("started").exists();
+            let Some(stored) = stored.filter(|stored| dir.ends_with(&stored.spec.id) && !is_start_damaged) else {
+                // The caller will start another container in its place, and the two must not run at once.
+                tracing::warn!(path = %dir.display(), "Removing a container that has no valid record");
+                let id = entry.file_name();
+                if let Err(error) = self
+                    .cgroups
+                    .remove(&Self::container_cgroup(&sandbox.spec, &id.to_string_lossy()))
+                {
+                    tracing::warn!(%error, "Could not remove the cgroup of a container");
+                }
+                let _ = std::fs::remove_dir_all(&dir);
                 continue;
             };
-            let (started, exit) = (records::read_start(&dir), records::read_exit(&dir));
             let state = match (&started, &exit) {
                 (_, Some(_)) => ContainerState::Exited,
                 (Some(_), None) => ContainerState::Running,
