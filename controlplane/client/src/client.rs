@@ -253,9 +253,15 @@ impl Client {
 
     /// Adds the addresses of live masters. They are tried next if the current server fails.
     pub fn learn_servers(&self, live_servers: &[String]) {
+        self.0.failover.live_servers.store(Arc::new(live_servers.to_vec()));
         self.0
             .failover
             .update(|servers| servers.learn(live_servers, &self.0.config.servers));
+    }
+
+    /// Returns the addresses that were last passed to [`Client::learn_servers`].
+    pub fn live_servers(&self) -> Vec<String> {
+        self.0.failover.live_servers.load().to_vec()
     }
 
     /// Makes the next request start with the next server.

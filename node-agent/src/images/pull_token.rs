@@ -8,7 +8,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
 use trierarch_client::{Client, Reflector};
-use trierarch_images::{Auth, RegistryOptions};
+use trierarch_images::{Auth, Mirror, RegistryOptions};
 
 use crate::clock;
 use crate::node::credentials::Credentials;
@@ -75,12 +75,14 @@ impl PullToken {
                 .take_if(|issued| credentials.is_outdated_token(&issued.token));
         }
         let token = self.token().await;
-        // Try the master that the client currently uses first: the one through which the node joined may be gone.
-        let current = self.client.current_server();
-        match options.mirrors.iter().position(|mirror| mirror.url == current) {
-            Some(index) => options.mirrors.rotate_left(index),
-            None => options.mirrors[0].url = current,
-        }
+        let configured = options.mirrors.iter().map(|mirror| mirror.url.clone()).collect();
+        let masters = pull_order(self.client.current_server(), self.client.live_servers(), configured);
+        let template = options.mirrors.swap_remove(0);
+        let mirror = |url| Mirror {
+            url,
+            ..template.clone()
+        };
+        options.mirrors = masters.into_iter().map(mirror).collect();
         match token {
             Some(token) => options
                 .mirrors
@@ -116,6 +118,15 @@ impl PullToken {
     }
 }
 
+/// Returns the masters to pull from. The current one comes first. The other live ones follow, because a master can serve
+/// the API and yet lack an image, for example if its disk is full.
+fn pull_order(current: String, live: Vec<String>, configured: Vec<String>) -> Vec<String> {
+    let others = if live.is_empty() { configured } else { live };
+    let mut masters = Vec::from_iter(others.into_iter().filter(|master| *master != current));
+    masters.insert(0, current);
+    masters
+}
+
 /// Extracts the token and its expiry time from a `TokenRequest` response.
 fn parse_token(response: &Value, node: Option<String>) -> Option<IssuedToken> {
     let status = &response["status"];
@@ -136,6 +147,13 @@ fn usable_token(issued: Option<&IssuedToken>, node: Option<&str>, now: Timestamp
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn images_come_from_the_current_master_and_then_from_the_other_live_ones() {
+        let list = |names: &str| Vec::from_iter(names.chars().map(String::from));
+        assert_eq!(pull_order("b".to_owned(), list("abc"), list("x")), list("bac"));
+        assert_eq!(pull_order("b".to_owned(), list(""), list("xb")), list("bx"));
+    }
 
     #[test]
     fn a_token_is_used_until_shortly_before_it_expires() {

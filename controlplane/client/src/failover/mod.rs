@@ -6,6 +6,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use arc_swap::ArcSwap;
 use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -67,6 +68,8 @@ impl Choice {
 /// The server list that a client shares with its copies on other runtimes.
 pub(crate) struct Failover {
     servers: Mutex<Servers>,
+    /// The servers that were most recently reported as alive.
+    pub(crate) live_servers: ArcSwap<Vec<String>>,
     choice: watch::Sender<Choice>,
     /// Whether the last request was refused or failed on every server.
     is_outage: AtomicBool,
@@ -78,6 +81,7 @@ impl Failover {
         Self {
             choice: watch::Sender::new(Choice::of(&servers)),
             servers: Mutex::new(servers),
+            live_servers: ArcSwap::default(),
             is_outage: AtomicBool::new(false),
             outage_ended: Notify::new(),
         }

@@ -15,6 +15,8 @@ use crate::remote::{ConnectError, Endpoint, Failure, RegistryOptions, Role, clas
 
 /// A mirror that has not sent the manifest by then is tried again after the other endpoints.
 const MIRROR_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a master may take to send a manifest that another master did not find.
+const SECOND_MASTER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The endpoints that a pull has yet to try.
 pub(super) struct Candidates<'a> {
@@ -24,6 +26,8 @@ pub(super) struct Candidates<'a> {
     /// The mirror that is being used, if any.
     mirror: Option<String>,
     mirror_failures: Vec<String>,
+    /// Whether this is a pull between masters, which do not forward each other's requests.
+    has_only_masters: bool,
 }
 
 impl<'a> Candidates<'a> {
@@ -36,6 +40,7 @@ impl<'a> Candidates<'a> {
                 .collect(),
             mirror: None,
             mirror_failures: Vec::new(),
+            has_only_masters: options.mirrors_only,
         }
     }
 
@@ -60,6 +65,7 @@ impl Pull<'_> {
         let registries = candidates.registries;
         let (mut failure, mut reason) = (Failure::NotFound, None);
         let (mut has_origin_responded, mut is_mirror_broken) = (false, !candidates.mirror_failures.is_empty());
+        let mut is_missing_on_a_master = false;
         while let Some((endpoint, is_demoted)) = candidates.queue.pop_front() {
             let is_mirror = endpoint.role == Role::Mirror;
             candidates.mirror = is_mirror.then(|| endpoint.label.clone());
@@ -75,13 +81,20 @@ impl Pull<'_> {
                 Err(ConnectError::NoMoreCredentials) => continue,
                 Err(error) => (Failure::Permanent, chain(&error)),
                 Ok(source) => {
-                    let outcome = if can_demote {
-                        tokio::time::timeout(MIRROR_TIMEOUT, source.manifest(None)).await.ok()
-                    } else if is_demoted {
-                        Some(source.manifest(None).await)
-                    } else {
-                        Some(self.fetch_manifest(&source, None).await)
-                    };
+                    // A master asks the others before it responds, so a second one is not worth a long wait.
+                    let outcome =
+                        if endpoint.role == Role::Master && is_missing_on_a_master && !candidates.has_only_masters {
+                            match tokio::time::timeout(SECOND_MASTER_TIMEOUT, source.manifest(None)).await {
+                                Ok(Ok(bytes)) => Some(Ok(bytes)),
+                                Ok(Err(_)) | Err(_) => continue,
+                            }
+                        } else if can_demote {
+                            tokio::time::timeout(MIRROR_TIMEOUT, source.manifest(None)).await.ok()
+                        } else if is_demoted {
+                            Some(source.manifest(None).await)
+                        } else {
+                            Some(self.fetch_manifest(&source, None).await)
+                        };
                     if is_mirror {
                         // A quick failure is cheap to repeat, and the user may have fixed its cause by the next pull.
                         let is_silent = match &outcome {
@@ -107,6 +120,7 @@ impl Pull<'_> {
                     }
                 }
             };
+            is_missing_on_a_master |= endpoint.role == Role::Master && kind == Failure::NotFound;
             let (image, source) = (self.reference, &endpoint.label);
             if is_mirror && kind != Failure::NotFound {
                 is_mirror_broken = true;
