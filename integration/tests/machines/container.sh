@@ -17,7 +17,10 @@ mount -t tmpfs none "$root/dev/shm"
 ln -s pts/ptmx "$root/dev/ptmx"; ln -s /proc/self/fd "$root/dev/fd"
 mount --bind /etc/resolv.conf "$root/etc/resolv.conf"
 # the programs may be on other disks than the rest
-for folder in "$(dirname "$self")" "$(dirname "$(dirname "$self")")" "$rules"; do mount --bind "$folder" "$root$folder"; done
+for folder in "$(dirname "$self")" "$(dirname "$(dirname "$self")")" "$rules"; do
+  mkdir -p "$root$folder"
+  mount --bind "$folder" "$root$folder"
+done
 mkdir "$root/outside"
 pivot_root "$root" "$root/outside"
 cd /
