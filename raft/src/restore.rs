@@ -14,15 +14,15 @@ use crate::runtime::environment::Environment;
 use crate::state::db::{StagedWrites, StateDb};
 use crate::state::view::View;
 
-/// The number of revisions that a cluster skips when it resumes from an earlier state. Revisions that were assigned
+/// The minimum number of revisions that a cluster skips when it resumes from an earlier state. Revisions that were assigned
 /// after that state are never reused, unless there were more than this many.
 pub const REVISIONS_SKIPPED: u64 = 1_000_000_000;
 /// The maximum number of operations of [`restore_with`] in one log entry.
 const OPS_PER_ENTRY: usize = 1000;
 
 /// Restores a backup into `store_dir` as a cluster with the ID `cluster_id`. Its only member is the one that the backup
-/// was taken from. All objects keep their revisions, the next [`REVISIONS_SKIPPED`] revisions are skipped, and watches
-/// from earlier revisions must restart.
+/// was taken from. All objects keep their revisions, at least [`REVISIONS_SKIPPED`] revisions are skipped, and
+/// watches from earlier revisions must restart.
 ///
 /// # Errors
 /// Returns a [`BackupError`] if the backup is unusable, `store_dir` is not empty, or a disk operation fails. No partial
@@ -175,13 +175,34 @@ fn bootstrap_state(state: &StateDb, header: &BackupHeader) -> io::Result<(LogIdR
     Ok((position, loaded.view))
 }
 
-/// Returns the entry that skips [`REVISIONS_SKIPPED`] revisions, past any that may already have been assigned.
+/// Returns how many revisions a restore or recovery at this time skips. The number grows by a million each second, which
+/// is faster than a cluster writes, so two clusters that resume from the same state never share a revision.
+fn revisions_to_skip(now_unix_ms: i64) -> u64 {
+    const START_OF_2026_UNIX_MS: i64 = 1_767_225_600_000;
+    let elapsed_ms = u64::try_from(now_unix_ms.saturating_sub(START_OF_2026_UNIX_MS)).unwrap_or(0);
+    REVISIONS_SKIPPED + elapsed_ms * 1000
+}
+
+/// Returns the entry that skips all revisions that may already have been assigned.
 pub(crate) fn skip_revisions_entry(log_id: LogIdRecord) -> EntryRecord {
     let command = records::encode(&Command::Skip {
-        revisions: REVISIONS_SKIPPED,
+        revisions: revisions_to_skip(Environment::default().now_unix_ms()),
     });
     EntryRecord {
         log_id,
         payload: PayloadRecord::Command(command.into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_second_restore_of_a_backup_starts_beyond_the_revisions_of_the_first() {
+        let (first_ms, minute_ms) = (1_800_000_000_000, 60_000);
+        let used_in_a_minute = 60 * 100_000 + 20 * crate::state::revision_gaps::GAP;
+        assert!(revisions_to_skip(first_ms + minute_ms) > revisions_to_skip(first_ms) + used_in_a_minute);
+        assert_eq!(revisions_to_skip(0), REVISIONS_SKIPPED, "a machine without a clock");
     }
 }

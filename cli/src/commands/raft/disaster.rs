@@ -114,7 +114,7 @@ pub fn restore(args: &RestoreArgs, default_dir: &Path) -> anyhow::Result<()> {
     drop(progress);
     let header = &restored.header;
     println!(
-        "Restored revision {} of {} into {}; the next revision is {}.\n{next_steps}",
+        "Restored revision {} of {} into {}; the next revision is at least {}.\n{next_steps}",
         header.revision,
         jiff::Timestamp::from_millisecond(header.time_unix_ms)?,
         data_dir.display(),
@@ -185,7 +185,7 @@ fn consequences(survivor: &Survivor) -> anyhow::Result<String> {
          \x20 keeps      log index {} of term {}; revision {} and {} log entries after it; the last change was made at {last_change}\n\
          \x20 may lose   writes that the other members acknowledged after that\n\
          \x20 removes    {}\n\
-         \x20 skips      {REVISIONS_SKIPPED} revisions, so that no revision is reused; every watch must restart",
+         \x20 skips      at least {REVISIONS_SKIPPED} revisions, so that no revision is reused; every watch must restart",
         survivor.node_id,
         survivor.cluster_id,
         survivor.last.1,
