@@ -186,3 +186,13 @@ tests:
     exp_alerts:
     - exp_labels: {severity: warning, instance: m1}
       exp_annotations: {summary: "The KMS plugin of m1, or a change of its data keys, is failing."}
+- interval: 1m
+  input_series:
+  - {series: 'trierarch_node_problem{node="n1",condition="Ready",reason="DiskFailed"}', values: 0x20 1x40}
+  alert_rule_test:
+  - {alertname: TrierarchNodeDiskFailed, eval_time: 20m, exp_alerts: []}
+  - alertname: TrierarchNodeDiskFailed
+    eval_time: 40m
+    exp_alerts:
+    - exp_labels: {severity: critical, node: n1, condition: Ready, reason: DiskFailed}
+      exp_annotations: {summary: "n1 cannot write to its data directory."}

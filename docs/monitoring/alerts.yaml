@@ -95,11 +95,17 @@ groups:
 - name: trierarch-nodes
   rules:
   - alert: TrierarchNodeStaleView
-    expr: trierarch_node_problem{condition="Ready"} == 1
+    expr: trierarch_node_problem{reason="StaleView"} == 1
     for: 1m
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.node }} reaches a master, but does not receive changes."
+  - alert: TrierarchNodeDiskFailed
+    expr: trierarch_node_problem{reason="DiskFailed"} == 1
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ $labels.node }} cannot write to its data directory."
   - alert: TrierarchNodeNetworkUnavailable
     expr: trierarch_node_problem{condition="NetworkUnavailable"} == 1
     for: 1m

@@ -109,6 +109,7 @@ fn main() -> Result<ExitCode> {
         undo::a_deleted_namespace_returns_with_its_retained_data,
         node_repair::dns_survives_the_agent_and_its_own_process,
         node_repair::a_node_that_cannot_enforce_a_policy_says_so,
+        node_repair::a_node_reports_a_read_only_disk_and_restores_forwarding,
         node_repair::a_deleted_node_returns_and_adopts_another_range,
     ];
     for (number, (name, step)) in all.into_iter().enumerate() {

@@ -124,6 +124,25 @@ pub(crate) fn a_node_that_cannot_enforce_a_policy_says_so(scenario: &Scenario<'_
     is_enforced()
 }
 
+pub(crate) fn a_node_reports_a_read_only_disk_and_restores_forwarding(scenario: &Scenario<'_>) -> Result<()> {
+    const FORWARDING: &str = "/proc/sys/net/ipv4/ip_forward";
+    let directory = format!("{}/nodes/n1/pki", scenario.cluster.data_dir().display());
+    on_node(scenario, "n1", &["sh", "-c", &format!("echo 0 >{FORWARDING}")])?;
+    on_node(
+        scenario,
+        "n1",
+        &["mount", "--bind", "--read-only", &directory, &directory],
+    )?;
+    let checked = eventually("cannot write to its data directory", || {
+        Ok(text(&run(&mut scenario.cluster.trierarch(&["why", "node/n1"]))?.stdout))
+    });
+    on_node(scenario, "n1", &["umount", &directory])?;
+    checked?;
+    scenario.wait_for_output("get node n1", " Ready ")?;
+    scenario.wait_for_output("get node n1 -o jsonpath=[{.spec.taints}]", "[]")?;
+    eventually("1", || on_node(scenario, "n1", &["cat", FORWARDING]))
+}
+
 pub(crate) fn a_deleted_node_returns_and_adopts_another_range(scenario: &Scenario<'_>) -> Result<()> {
     start_server(scenario, "web", "n1")?;
     start_server(scenario, "client", "n2")?;

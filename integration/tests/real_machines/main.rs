@@ -346,7 +346,8 @@ fn health(_: &mut Lan) -> Result<()> {
     )?;
     fails_on(
         4,
-        "trap 'echo 1 >$file' EXIT; file=/proc/sys/net/ipv4/ip_forward; echo 0 >$file; trierarch health >&2",
+        "trap 'echo 1 >$file' EXIT; file=/proc/sys/net/ipv4/ip_forward; \
+         for attempt in 1 2 3; do echo 0 >$file; trierarch health >&2 || exit; done",
         "sysctl net.ipv4.ip_forward=1",
     )?;
     run_on(

@@ -274,6 +274,18 @@ impl PodNetwork {
                 .is_none_or(|node| node.peers.iter().any(|peer| node.route_kind(peer) == RouteKind::Tunnel))
     }
 
+    /// Turns IP forwarding on again if another program has turned it off, and returns whether it did.
+    ///
+    /// # Errors
+    /// Returns an error if the setting cannot be written.
+    pub fn restore_forwarding(&self) -> Result<bool, PodNetworkError> {
+        let is_off = std::fs::read("/proc/sys/net/ipv4/ip_forward").is_ok_and(|value| value.starts_with(b"0"));
+        if is_off {
+            sysctl::set("net/ipv4/ip_forward", "1").map_err(PodNetworkError::NodeSetting)?;
+        }
+        Ok(is_off)
+    }
+
     /// Removes the node's whole pod network: pod links, routes, the tunnel, the rules and the address allocations.
     ///
     /// # Errors

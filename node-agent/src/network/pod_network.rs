@@ -48,9 +48,14 @@ pub(crate) async fn maintain(context: &NodeContext, published: watch::Sender<Opt
             changed = changes.changed() => if changed.is_err() { return },
             _ = retry.tick(), if has_failed => {}
             // A link loses its routes when it goes down, for example while the host is suspended.
-            _ = route_check.tick(), if applied_peers.as_ref().is_some_and(|peers| !peers.is_empty()) => {
-                applied_peers.take_if(|_| network.as_ref().is_some_and(|network| network.may_have_lost_routes()));
-            }
+            _ = route_check.tick() => if let Some(network) = &network {
+                applied_peers.take_if(|peers| !peers.is_empty() && network.may_have_lost_routes());
+                match network.restore_forwarding() {
+                    Ok(false) => {}
+                    Ok(true) => tracing::warn!("Turned IP forwarding on again after another program had turned it off"),
+                    Err(error) => tracing::error!(%error, "Could not turn IP forwarding on, so pods are unreachable"),
+                }
+            },
         }
     }
 }

@@ -14,8 +14,8 @@ use trierarch_client::{Error, PatchKind};
 pub(crate) use super::host::read_memory_and_disk;
 pub use super::host::{Machine, ordinary_memory_bytes, pids_max, read_machine};
 use super::huge_pages;
-use super::problems::Reported;
 use super::problems::conditions::{self, Condition};
+use super::problems::{Problem, Reported, disk};
 use super::reserves::Reserves;
 use super::runtime_handlers::runtime_handlers;
 use crate::clock;
@@ -313,10 +313,12 @@ pub async fn sync_status(context: Arc<NodeContext>) {
         };
         let (node, store) = (Arc::clone(&context), context.images.store().clone());
         let read_health = move || node_health(&node, &read_memory_and_disk(&node.config.data_dir), has_network);
-        let readings = task::spawn_blocking(move || (read_health(), images(&store))).await;
-        let Ok((health, images)) = readings else {
+        let data_dir = config.data_dir.clone();
+        let readings = task::spawn_blocking(move || (read_health(), images(&store), disk::check(&data_dir))).await;
+        let Ok((health, images, disk)) = readings else {
             continue;
         };
+        context.problems.record(Problem::DiskFailed, &disk);
         let devices = context.devices.amounts();
         let all_conditions = all_conditions(health, &reported);
         let fingerprint = json!([devices, format!("{all_conditions:?}"), images]);

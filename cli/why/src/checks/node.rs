@@ -19,7 +19,7 @@ pub(super) fn check_all(view: &View<'_>, node: &Item) -> Vec<Finding> {
     let mut findings = Vec::from_iter(problems(node).map(|problem| reported(view, node, problem)));
     if node.is_ready {
         findings.extend(pressure(view, node));
-    } else if !has(node, Problem::StaleView) {
+    } else if problems(node).all(|problem| problem.condition() != "Ready") {
         findings.extend(not_ready(view, node));
     }
     findings
@@ -54,6 +54,7 @@ fn names(node: &Item, problem: Problem, object_name: &str) -> bool {
 fn reported(view: &View<'_>, node: &Item, problem: Problem) -> Finding {
     let cause = match problem {
         Problem::StaleView => Cause::NodeStale,
+        Problem::DiskFailed => Cause::NodeNotReady,
         _ if problem.is_blocking() => Cause::NodeNetworkUnavailable,
         _ => Cause::NodeDegraded,
     };

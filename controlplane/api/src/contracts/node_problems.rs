@@ -18,6 +18,8 @@ pub const DEGRADED: &str = "Degraded";
 pub enum Problem {
     /// The agent reaches a master, but cannot watch its pods, the nodes, the Services or the policies.
     StaleView,
+    /// The file system of the data directory is read-only or fails.
+    DiskFailed,
     PolicyRulesFailed,
     ServiceRulesFailed,
     RoutesFailed,
@@ -36,6 +38,7 @@ impl Problem {
     /// All problems, the most serious first.
     pub const ALL: &[Self] = &[
         Self::StaleView,
+        Self::DiskFailed,
         Self::PolicyRulesFailed,
         Self::ServiceRulesFailed,
         Self::RoutesFailed,
@@ -79,6 +82,7 @@ impl Problem {
     fn facts(self) -> (&'static str, &'static str, &'static str) {
         match self {
             Self::StaleView => ("StaleView", "Ready", "does not receive changes from the masters"),
+            Self::DiskFailed => ("DiskFailed", "Ready", "cannot write to its data directory"),
             Self::PolicyRulesFailed => (
                 "PolicyRulesFailed",
                 NETWORK_UNAVAILABLE,

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use trierarch_api::node_problems::Problem;
+use trierarch_api::node_problems;
 use trierarch_api::{Object, Subresource};
 
 use crate::action::{Action, Plan, Report};
@@ -173,7 +173,9 @@ fn taints(node: &Object, ready: &str, evictions_stop: bool, now: Timestamp) -> O
         "Unknown" if evictions_stop => wanted.push((UNREACHABLE, "NoSchedule")),
         "Unknown" => wanted.extend([(UNREACHABLE, "NoSchedule"), (UNREACHABLE, "NoExecute")]),
         // The node's pods keep serving, and a fault of the masters can make all nodes stale at once.
-        "False" if Problem::StaleView.message(&value).is_some() => wanted.push((NOT_READY, "NoSchedule")),
+        "False" if node_problems::reported(&value).any(|(problem, _)| problem.condition() == "Ready") => {
+            wanted.push((NOT_READY, "NoSchedule"))
+        }
         "False" => wanted.extend([(NOT_READY, "NoSchedule"), (NOT_READY, "NoExecute")]),
         // The node has not reported its status yet.
         _ => wanted.push((NOT_READY, "NoSchedule")),

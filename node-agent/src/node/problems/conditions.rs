@@ -90,6 +90,7 @@ mod tests {
     fn each_problem_changes_one_condition() {
         assert_eq!(states(&[]), [true, false, false]);
         assert_eq!(states(&[Problem::StaleView]), [false, false, false]);
+        assert_eq!(states(&[Problem::DiskFailed]), [false, false, false]);
         assert_eq!(states(&[Problem::PolicyRulesFailed]), [true, true, false]);
     }
 

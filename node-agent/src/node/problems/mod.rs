@@ -2,6 +2,7 @@
 //! keeps retrying on its own. [`conditions`] turns the registry into the conditions of the Node.
 
 pub(super) mod conditions;
+pub(crate) mod disk;
 pub(crate) mod staleness;
 
 use std::collections::BTreeMap;
