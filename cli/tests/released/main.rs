@@ -22,6 +22,7 @@ use trierarch_controlplane::identity::{Bundle, pki};
 
 /// The data recorded from one release.
 struct Release {
+    name: &'static str,
     stored: &'static [u8],
     resources: &'static str,
     routes: &'static str,
@@ -32,6 +33,7 @@ macro_rules! tests_of_release {
     ($module:ident, $folder:literal) => {
         mod $module {
             const RELEASE: super::Release = super::Release {
+                name: $folder,
                 stored: include_bytes!(concat!($folder, "/stored.tar.zst")),
                 resources: include_str!(concat!($folder, "/resources.txt")),
                 routes: include_str!(concat!($folder, "/routes.txt")),
@@ -86,7 +88,7 @@ fn trierarch(dir: &Path, words: &str) -> String {
 
 /// Asserts that every object is served as it was recorded, that a recorded token is still valid, and that new writes
 /// succeed.
-async fn assert_data_intact(master: &Master, dir: &Path, bundle: &Bundle) {
+async fn assert_data_intact(release: &Release, master: &Master, dir: &Path, bundle: &Bundle) {
     let client = master.client(bundle);
     let objects: BTreeMap<String, Vec<Value>> =
         serde_json::from_slice(&std::fs::read(dir.join("objects.json")).unwrap()).unwrap();
@@ -123,7 +125,8 @@ async fn assert_data_intact(master: &Master, dir: &Path, bundle: &Bundle) {
     };
     // In the first release, the token is not in a Secret.
     if contains(&dir.join("objects.json")) {
-        assert!(contains(&dir.join("backup")), "the search does not find plain text");
+        // Only this release stored it in plain text, which shows that the search can find it.
+        assert_eq!(contains(&dir.join("backup")), release.name == "5025015");
         assert!(!contains(&master.dir), "a Secret is still in plain text");
     }
     let tls = Arc::new(tls::config(&bundle.cluster.certificate_pem, None).unwrap());
@@ -146,7 +149,7 @@ async fn assert_data_intact(master: &Master, dir: &Path, bundle: &Bundle) {
 
 async fn a_data_directory_opens_whole(release: &Release) {
     let (dir, bundle) = unpacked(release);
-    assert_data_intact(&Master::start(dir.path(), "master", &[]), dir.path(), &bundle).await;
+    assert_data_intact(release, &Master::start(dir.path(), "master", &[]), dir.path(), &bundle).await;
 }
 
 async fn a_backup_is_restored_whole(release: &Release) {
@@ -159,7 +162,13 @@ async fn a_backup_is_restored_whole(release: &Release) {
             bundle.token().unwrap()
         ),
     );
-    assert_data_intact(&Master::start(dir.path(), "restored", &[]), dir.path(), &bundle).await;
+    assert_data_intact(
+        release,
+        &Master::start(dir.path(), "restored", &[]),
+        dir.path(),
+        &bundle,
+    )
+    .await;
 }
 
 fn an_image_store_gives_the_same_images(release: &Release) {

@@ -234,7 +234,7 @@ mod tests {
              keeps      log index 120 of term 5; revision 100 and 7 log entries after it; the last change was made at 1970-01-01T00:00:00Z\n  \
              may lose   writes that the other members acknowledged after that\n  \
              removes    member 1 (10.0.0.1:6444), member 3 (10.0.0.3:6444)\n  \
-             skips      1000000000 revisions, so that no revision is reused; every watch must restart"
+             skips      at least 1000000000 revisions, so that no revision is reused; every watch must restart"
         );
     }
 }
