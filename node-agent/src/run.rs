@@ -302,6 +302,7 @@ async fn run_node(
     dns_zone: watch::Sender<Arc<ServiceSnapshot>>,
 ) {
     let config = context.config.clone();
+    pod_network::restore_routes(&context.node).await;
     status::register(&config).await;
     context
         .events

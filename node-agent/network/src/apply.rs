@@ -19,6 +19,8 @@ use crate::pod_rules::{self, PodRules};
 use crate::sysctl::{self, SysctlError};
 use crate::{Cidr, NetnsRef, Protocol};
 
+/// The file in the state directory that records the pods' addresses.
+pub(crate) const ADDRESSES_FILE: &str = "addresses.json";
 /// The pods' default gateway. No link has this address: the node answers ARP for it, and each pod gets a static
 /// neighbour entry.
 const GATEWAY: Ipv4Addr = Ipv4Addr::new(169, 254, 1, 1);
@@ -455,13 +457,7 @@ impl Node {
             .set_neighbour(outer, ip, plan::pod_mac(ip))
             .map_err(link_error)?;
         let source = self.uplink.as_ref().map(|(address, _)| address.address());
-        let route = Route {
-            destination: Cidr::host(ip),
-            gateway: None,
-            link: outer,
-            onlink: false,
-            source,
-        };
+        let route = crate::pod_routes::route(ip, outer, source);
         self.links.set_route(&route).map_err(link_error)
     }
 
@@ -804,7 +800,7 @@ impl Node {
 }
 
 fn open_record(config: &PodNetworkConfig) -> Record {
-    Record::open(&config.state_dir.join("addresses.json"), config.pod_cidr)
+    Record::open(&config.state_dir.join(ADDRESSES_FILE), config.pod_cidr)
 }
 
 fn host_ports_path(config: &PodNetworkConfig) -> PathBuf {
@@ -819,7 +815,7 @@ fn read_host_ports(path: &Path) -> BTreeMap<String, Vec<HostPort>> {
         .unwrap_or_default()
 }
 
-fn find_uplink(links: &mut Links, node_ip: Ipv4Addr) -> Result<Option<(Cidr, Link)>, NetlinkError> {
+pub(crate) fn find_uplink(links: &mut Links, node_ip: Ipv4Addr) -> Result<Option<(Cidr, Link)>, NetlinkError> {
     let found = links
         .addresses()?
         .into_iter()

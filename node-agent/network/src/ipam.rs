@@ -21,7 +21,7 @@ pub enum IpamError {
     Write { path: PathBuf, source: io::Error },
 }
 
-/// The addresses of one block and their owners. This type does no I/O; [`Record`] saves it to disk.
+/// The addresses of one block and their owners. [`Record`] saves it to disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ipam {
     block: Cidr,
@@ -31,6 +31,11 @@ pub struct Ipam {
 }
 
 impl Ipam {
+    /// Returns the allocations that a [`Record`] has saved, unless the file is missing or damaged.
+    pub(crate) fn read(path: &Path) -> Option<Ipam> {
+        serde_json::from_slice(&fs::read(path).ok()?).ok()
+    }
+
     /// Creates an allocator with no allocated addresses.
     pub fn new(block: Cidr) -> Ipam {
         Ipam {
@@ -111,9 +116,7 @@ impl Record {
     /// Loads the allocations from the file. Starts empty if the file is unreadable or is for a different block.
     /// Reconciliation adopts the addresses that pods actually have, so losing the file only affects the order of reuse.
     pub fn open(path: &Path, block: Cidr) -> Record {
-        let saved = fs::read(path)
-            .ok()
-            .and_then(|bytes| serde_json::from_slice::<Ipam>(&bytes).ok());
+        let saved = Ipam::read(path);
         let ipam = saved
             .filter(|ipam| ipam.block == block.masked())
             .unwrap_or_else(|| Ipam::new(block));

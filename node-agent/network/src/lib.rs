@@ -27,6 +27,7 @@ pub mod ingress_peer;
 pub mod ipam;
 pub mod node_firewall;
 pub mod plan;
+pub mod pod_routes;
 mod pod_rules;
 pub mod policy;
 pub mod remove;

@@ -6,14 +6,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
-use trierarch_network::{Cidr, PodNetwork, PodNetworkConfig, PodNetworkError};
+use trierarch_network::{Cidr, PodNetwork, PodNetworkConfig, PodNetworkError, pod_routes};
 
 use super::services;
 use crate::context::NodeContext;
 use crate::node::problems::Problem;
 
+const STATE_DIR: &str = "network";
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const ROUTE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Restores the routes to the running pods, which end with the node's former address. This needs no master.
+pub(crate) async fn restore_routes(context: &NodeContext) {
+    let (state_dir, node_ip) = (context.config.data_dir.join(STATE_DIR), context.config.node_ip);
+    if let Ok(Err(error)) = crate::task::spawn_blocking(move || pod_routes::restore(&state_dir, node_ip)).await {
+        tracing::warn!(
+            error = &error as &dyn std::error::Error,
+            "Could not restore the routes to the node's pods"
+        );
+    }
+}
 
 /// Publishes the pod network to `published` once it is up, and again whenever it has got another range.
 pub(crate) async fn maintain(context: &NodeContext, published: watch::Sender<Option<Arc<PodNetwork>>>) {
@@ -93,7 +105,7 @@ async fn open(context: &NodeContext, pod_cidr: Cidr) -> Result<Arc<PodNetwork>, 
         cluster_cidr: config.cluster_cidr,
         mtu: None,
         always_tunnel: false,
-        state_dir: config.data_dir.join("network"),
+        state_dir: config.data_dir.join(STATE_DIR),
     })
     .await?;
     let sandboxes = context.runtime.list_sandboxes().into_iter();
