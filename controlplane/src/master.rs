@@ -410,7 +410,7 @@ async fn serve_with(
         }
         // The supervisor restarts the master from its on-disk state.
         reason = store.stopped() => Some(reason),
-        () = Box::pin(floating.run(server.api().staleness())) => None,
+        () = Box::pin(floating.run(server.api())) => None,
     };
     tracing::info!("Shutting down");
     renewal.abort();

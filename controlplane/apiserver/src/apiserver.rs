@@ -158,6 +158,12 @@ impl ApiServer {
         Cipher::of(&self.registry).map(Cipher::recoveries)
     }
 
+    /// Closes the open connections to one of this machine's addresses. Call it before the address moves to another
+    /// machine, because the clients would not notice that for a long time.
+    pub fn close_connections_to(&self, address: std::net::IpAddr) {
+        self.connections.withdrawn_address.send_replace(Some(address));
+    }
+
     /// Returns the keys that sign and verify service account tokens.
     pub fn tokens(&self) -> &TokenKeys {
         &self.tokens

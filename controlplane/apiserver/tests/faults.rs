@@ -177,3 +177,22 @@ async fn a_stale_master_ends_its_watches_but_a_short_outage_does_not() {
     assert!(recovered.is_ok_and(|state| state.is_ok()));
     server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_connections_to_a_withdrawn_address_are_closed() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Standalone::start(dir.path(), 0).await;
+    let (api, client) = (server.handle.api(), Client::of(&server));
+    let watch_path = format!("{MAPS}?watch=1");
+    let watch = client.send(Who::Admin, "GET", &watch_path, &[], Bytes::new());
+    let mut watch = watch.await.expect("a response");
+    api.close_connections_to([127, 0, 0, 2].into());
+    let object = json!({"metadata": {"name": "after"}}).to_string();
+    let created = client.send(Who::Admin, "POST", MAPS, &[], object.into());
+    assert_eq!(created.await.expect("a response").status(), 201);
+    watch.frame().await.expect("an event").expect("readable");
+    api.close_connections_to([127, 0, 0, 1].into());
+    let end = tokio::time::timeout(TIMEOUT, watch.frame()).await.expect("in time");
+    assert!(end.is_none_or(|frame| frame.is_err()));
+    server.stop().await;
+}

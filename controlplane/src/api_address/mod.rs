@@ -12,7 +12,7 @@ use std::time::Duration;
 use anyhow::ensure;
 use bytes::Bytes;
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrIn, sockopt};
-use tokio::sync::watch;
+use trierarch_apiserver::ApiServer;
 use trierarch_network::floating::{Candidate, Config, Floating};
 use trierarch_raft::{Committed, Guard, Store, View};
 
@@ -26,7 +26,7 @@ const FILE: &str = "pki/api-address.json";
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// How long a stopping master keeps the address, so that its clients see their connections close.
+/// How long a stopping or unfit master keeps the address, so that its clients see their connections close.
 const CLOSE_DELAY: Duration = Duration::from_millis(100);
 
 /// Returns the API's floating address as the master with this data directory last knew it.
@@ -83,7 +83,7 @@ impl ApiAddress {
 
     /// Stores this master's option and follows the cluster's setting, until the future is dropped. It also announces
     /// the master, because the setting changes the names in its certificate.
-    pub(crate) async fn run(&self, staleness: watch::Receiver<Option<String>>) {
+    pub(crate) async fn run(&self, server: &ApiServer) {
         let store_option = async {
             while self.option.is_some()
                 && let Err(error) = self.store_option().await
@@ -94,7 +94,7 @@ impl ApiAddress {
         };
         let follow = async {
             loop {
-                if let Err(error) = self.serve_until_changed(&staleness).await {
+                if let Err(error) = self.serve_until_changed(server).await {
                     tracing::warn!(%error, "Could not apply the API's floating address, retrying");
                     self.floating.set(BTreeMap::new());
                     tokio::time::sleep(RETRY_DELAY).await;
@@ -113,7 +113,7 @@ impl ApiAddress {
         let _expires_anyway = tokio::task::spawn_blocking(move || floating.withdraw()).await;
     }
 
-    async fn serve_until_changed(&self, staleness: &watch::Receiver<Option<String>>) -> anyhow::Result<()> {
+    async fn serve_until_changed(&self, server: &ApiServer) -> anyhow::Result<()> {
         let (address, revision) = {
             let view = self.store.view();
             (self.adopt(&view)?, view.revision())
@@ -121,7 +121,7 @@ impl ApiAddress {
         let serve = async {
             tokio::join!(
                 crate::masters::announce(self.store.clone(), self.pki.names()),
-                self.compete(address, staleness)
+                self.compete(address, server)
             );
             std::future::pending().await
         };
@@ -155,13 +155,14 @@ impl ApiAddress {
         Ok(record.address)
     }
 
-    async fn compete(&self, address: Option<SocketAddrV4>, staleness: &watch::Receiver<Option<String>>) {
+    async fn compete(&self, address: Option<SocketAddrV4>, server: &ApiServer) {
         let Some(address) = address.filter(|address| self.listens_on(*address)) else {
             if let Some(address) = address {
                 tracing::warn!(%address, "This master does not listen on the API's floating address: restart it");
             }
             return self.floating.set(BTreeMap::new());
         };
+        let staleness = server.staleness();
         let (mut health, mut last) = (Health::default(), None);
         loop {
             let is_ready = self.store.ready(CHECK_INTERVAL).await.is_ok() && staleness.borrow().is_none();
@@ -172,6 +173,10 @@ impl ApiAddress {
                 fallback: !health.check(is_ready && is_member, status.heard_ms, self.is_holder()),
             };
             if last.replace(candidate) != Some(candidate) {
+                if candidate.fallback && self.is_holder() {
+                    server.close_connections_to((*address.ip()).into());
+                    tokio::time::sleep(CLOSE_DELAY).await;
+                }
                 self.floating.set([(*address.ip(), candidate)].into());
             }
             tokio::time::sleep(CHECK_INTERVAL).await;

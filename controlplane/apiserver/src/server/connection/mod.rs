@@ -163,7 +163,12 @@ pub(crate) async fn serve(worker: Rc<Worker>, tcp: TcpStream) {
     let origin = address.map_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED), |address| address.ip());
     let slot = worker.api.connections.register(origin);
     let close_token = slot.close.clone();
+    let local_address = tcp.local_addr().ok().map(|address| address.ip().to_canonical());
+    let mut withdrawals = worker.api.connections.withdrawn_address.subscribe();
+    let address_withdrawn =
+        async { while withdrawals.changed().await.is_ok() && *withdrawals.borrow_and_update() != local_address {} };
     tokio::select! {
+        () = address_withdrawn => {}
         () = Box::pin(handshake_and_serve(worker, tcp, address, Arc::new(slot))) => {}
         () = close_token.cancelled() => {}
     }

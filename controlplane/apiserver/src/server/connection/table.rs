@@ -153,6 +153,8 @@ fn origin(address: IpAddr) -> IpAddr {
 pub(crate) struct Connections {
     limits: Limits,
     table: Mutex<ConnectionTable<CancellationToken>>,
+    /// The local address whose connections were closed last.
+    pub(crate) withdrawn_address: tokio::sync::watch::Sender<Option<IpAddr>>,
 }
 
 impl Connections {
@@ -160,6 +162,7 @@ impl Connections {
         Arc::new(Self {
             limits,
             table: Mutex::default(),
+            withdrawn_address: tokio::sync::watch::Sender::new(None),
         })
     }
 
