@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_warning_is_written_once() {
+    fn a_repeated_warning_is_written_only_twice() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
         let log = tracing_subscriber::fmt()
             .with_writer(file.reopen().expect("opened"))
@@ -161,7 +161,7 @@ mod tests {
             .finish();
         tracing::subscriber::with_default(log, || {
             for attempt in 0..10 {
-                tracing::warn!(pod = attempt % 2, "Ours");
+                tracing::warn!(pod = attempt % 2, revision = 1_000_000 + attempt, "Ours");
                 tracing::error!(target: "openraft", attempt, "Theirs");
                 tracing::info!("Progress");
             }
@@ -169,7 +169,7 @@ mod tests {
         let text = std::fs::read_to_string(file.path()).expect("there");
         assert_eq!(
             ["Ours", "Theirs", "Progress"].map(|line| text.matches(line).count()),
-            [2, 1, 10]
+            [4, 2, 10]
         );
     }
 

@@ -25,6 +25,8 @@ const VARIANTS_MAX: usize = 20;
 #[derive(Debug, PartialEq, Eq)]
 enum Action {
     Write,
+    /// Write the first repetition, with a note. Without it, two separate events would look like one.
+    Announce,
     Omit,
     /// Write the line with the number of its occurrences since it was last written, and that time.
     Summarise(u64, Duration),
@@ -35,6 +37,7 @@ struct Run {
     written_at: Instant,
     interval: Duration,
     count: u64,
+    is_announced: bool,
 }
 
 /// The recent lines from one place in the code, by the hash of their fields. `None` is the shared entry.
@@ -51,11 +54,17 @@ impl Runs {
                 written_at: now,
                 interval: INTERVAL_FIRST,
                 count: 0,
+                is_announced: false,
             };
             self.0.insert(key, run);
             return Action::Write;
         };
-        (run.seen_at, run.count) = (now, run.count + 1);
+        run.seen_at = now;
+        if !std::mem::replace(&mut run.is_announced, true) {
+            run.written_at = now;
+            return Action::Announce;
+        }
+        run.count += 1;
         if now - run.written_at < run.interval {
             return Action::Omit;
         }
@@ -98,7 +107,12 @@ where
         if metadata.target().starts_with("trierarch") {
             let mut fields = String::new();
             context.format_fields(Writer::new(&mut fields), event)?;
-            fields.hash(&mut hasher);
+            // A long number, such as a time or a revision, does not make another fault.
+            let is_long_number = |word: &&str| word.len() > 5 && word.bytes().all(|byte| byte.is_ascii_digit());
+            let words = fields.split([' ', '=', ',', '(', ')', '"']);
+            words
+                .filter(|word| !is_long_number(word))
+                .for_each(|word| word.hash(&mut hasher));
         }
         let mut runs = self.runs.lock();
         let action = runs
@@ -106,16 +120,15 @@ where
             .or_default()
             .record(hasher.finish(), Instant::now());
         drop(runs);
-        match action {
-            Action::Write => self.inner.format_event(context, writer, event),
-            Action::Omit => Ok(()),
-            Action::Summarise(count, since) => {
-                let mut line = String::new();
-                self.inner.format_event(context, Writer::new(&mut line), event)?;
-                let seconds = since.as_secs();
-                writeln!(writer, "{} ({count} times in the last {seconds} s)", line.trim_end())
-            }
-        }
+        let note = match action {
+            Action::Write => return self.inner.format_event(context, writer, event),
+            Action::Omit => return Ok(()),
+            Action::Announce => "again; further repetitions are summarised".to_owned(),
+            Action::Summarise(count, since) => format!("{count} times in the last {} s", since.as_secs()),
+        };
+        let mut line = String::new();
+        self.inner.format_event(context, Writer::new(&mut line), event)?;
+        writeln!(writer, "{} ({note})", line.trim_end())
     }
 }
 
@@ -135,18 +148,29 @@ mod tests {
     fn a_lasting_fault_is_written_once_and_then_summarised_ever_more_rarely() {
         let lines = written((0..86_400).map(|second| (second, 1)));
         let summary = |count| Action::Summarise(count, Duration::from_secs(count));
-        assert_eq!(lines[..3], [(0, Action::Write), (60, summary(60)), (180, summary(120))]);
-        assert_eq!(lines.len(), 29);
+        assert_eq!(
+            lines[..4],
+            [
+                (0, Action::Write),
+                (1, Action::Announce),
+                (61, summary(60)),
+                (181, summary(120))
+            ]
+        );
+        assert_eq!(lines.len(), 30);
     }
 
     #[test]
     fn other_faults_and_later_ones_are_written() {
         let seconds = |lines: Vec<(u64, Action)>| Vec::from_iter(lines.into_iter().map(|(second, _)| second));
-        assert_eq!(seconds(written([(0, 1), (1, 2), (2, 1), (30, 1)])), [0, 1, 30]);
+        assert_eq!(
+            seconds(written([(0, 1), (1, 2), (2, 1), (3, 1), (30, 1)])),
+            [0, 1, 2, 30]
+        );
     }
 
     #[test]
     fn lines_that_never_repeat_exactly_are_bounded_too() {
-        assert_eq!(written((0..10_000).map(|variant| (0, variant))).len(), VARIANTS_MAX + 1);
+        assert_eq!(written((0..10_000).map(|variant| (0, variant))).len(), VARIANTS_MAX + 2);
     }
 }
