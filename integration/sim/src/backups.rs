@@ -126,7 +126,8 @@ impl PendingBackup {
             question: self.request_id,
             revision: header.revision,
             digest: state_digest,
-            next,
+            // Beyond the minimum, the number of skipped revisions depends on the real clock.
+            next: next.min(header.revision + restore::REVISIONS_SKIPPED + 1),
         });
         Ok(())
     }
