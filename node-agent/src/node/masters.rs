@@ -1,7 +1,7 @@
 //! Discovers all masters from the endpoints of the Service `kubernetes`. The list is also saved to disk, because the
 //! master through which the agent joined may be gone at the agent's next start.
 //!
-//! The nodes are dealt out over the masters in the order of their pod ranges. The nodes of a failed master go to the
+//! The nodes are assigned to the masters in the order of their pod ranges. The nodes of a failed master go to the
 //! others, and come back when it does.
 
 use std::net::SocketAddr;
@@ -92,7 +92,7 @@ impl Preference {
         }
     }
 
-    /// Returns the preferred master among `live`, which has the same order on all nodes. The nodes are dealt out again
+    /// Returns the preferred master among `live`, which has the same order on all nodes. The nodes are assigned again
     /// only when a master arrives, so that a failure moves no nodes of the other masters.
     fn update(&mut self, live: &[String]) -> Option<String> {
         // With a single master there is nothing to spread, and the configured address may be the only reachable one.

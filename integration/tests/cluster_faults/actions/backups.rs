@@ -43,7 +43,7 @@ pub(super) const RESTORE: Action = Action {
     ..Action::PLAIN
 };
 
-/// Continues with one master as if the others were lost for good, and joins those again without their data.
+/// Continues with one master as if the others were permanently lost, and joins those again without their data.
 pub(super) const RECOVER: Action = Action {
     name: "recover",
     targets: &MASTERS,

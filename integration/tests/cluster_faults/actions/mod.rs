@@ -111,7 +111,7 @@ pub(crate) enum Resource {
     Disk,
     /// The target's clock.
     Clock,
-    /// The quorum's ability to lose one master for good. A step on a node does not use it.
+    /// The quorum's ability to lose one master permanently. A step on a node does not use it.
     Membership,
     Credentials,
     /// The placement and the templates of the site's pods.

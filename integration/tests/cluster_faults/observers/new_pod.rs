@@ -1,4 +1,4 @@
-//! Tests in rounds whether a node still does what it is told. Each round pushes a new image, starts a pod from it on
+//! Tests in rounds whether a node still applies changes. Each round pushes a new image, starts a pod from it on
 //! the node, and waits until the node applies a new Ingress and a new NetworkPolicy for that pod.
 
 use std::net::Ipv4Addr;

@@ -62,7 +62,7 @@ impl Problems {
                 }
                 has_ended
             }
-            // New details wake nobody, so that a changing error text does not cause a write for each attempt.
+            // New details notify no receiver, so that a changing error text does not cause a write for each attempt.
             Some(detail) => {
                 if let Some(entry) = state.entries.get_mut(&problem) {
                     entry.detail = detail;
