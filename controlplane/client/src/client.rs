@@ -314,13 +314,18 @@ impl Client {
         head_timeout: Option<Duration>,
     ) -> Result<(reqwest::Response, String), Error> {
         let (mut failures, mut refused, mut refusal) = (Vec::<NoResponse>::new(), Vec::new(), None);
+        let has_alternatives = self.0.failover.choice().has_alternatives;
+        let is_refusal = |response: &reqwest::Response| {
+            failover::is_refusal(response.status(), response.headers())
+                || (has_alternatives && failover::is_unavailable_read(request, response.status()))
+        };
         while let Some(server) = self
             .servers()
             .into_iter()
             .find(|server| !refused.contains(server) && failures.iter().all(|failure| failure.server != *server))
         {
             match self.attempt(&server, request, timeout, head_timeout).await {
-                Ok(response) if failover::is_refusal(response.status(), response.headers()) => {
+                Ok(response) if is_refusal(&response) => {
                     if response.status() == http::StatusCode::UNAUTHORIZED {
                         self.0.pool.authenticate_again();
                     } else if refused.is_empty() && request.path.starts_with("/api") {

@@ -11,7 +11,7 @@ use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::client::Error;
+use crate::client::{Error, Request};
 use crate::servers::Servers;
 
 /// Work on a former master continues for a random one to three times this long. The client may return in that time,
@@ -25,6 +25,12 @@ const FOLLOW_DELAY: Duration = Duration::from_secs(1);
 pub(crate) fn is_refusal(status: StatusCode, headers: &HeaderMap) -> bool {
     status == StatusCode::UNAUTHORIZED
         || (status == StatusCode::SERVICE_UNAVAILABLE && headers.contains_key(http::header::RETRY_AFTER))
+}
+
+/// Returns whether a read of objects has failed on this master with a 503 of any kind. A master whose KMS plugin fails
+/// sends no `Retry-After`, so that kubectl shows the reason. A read is safe to repeat without that header.
+pub(crate) fn is_unavailable_read(request: &Request, status: StatusCode) -> bool {
+    status == StatusCode::SERVICE_UNAVAILABLE && request.method == http::Method::GET && request.path.starts_with("/api")
 }
 
 /// A server that did not respond.

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::{Client, Config, Reflector, Request};
+use crate::{Client, Config, Reflector};
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -138,6 +138,15 @@ async fn a_refused_write_goes_to_the_next_master_which_is_then_kept() {
         create(&client).await.unwrap();
         assert_eq!((first.request_count(), second.request_count()), (1, 2), "{state:?}");
     }
+}
+
+#[tokio::test]
+async fn objects_that_one_master_cannot_serve_are_read_from_the_next() {
+    let (first, second) = pair(State::Failing, State::Healthy).await;
+    let client = client_of(&[&first, &second]);
+    assert_eq!(client.raw(Request::get("/readyz")).await.unwrap().status, 503);
+    client.get::<Value>("/api/v1/secrets").await.unwrap();
+    assert_eq!(client.current_server(), second.url);
 }
 
 #[tokio::test]
