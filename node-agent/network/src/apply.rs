@@ -573,13 +573,7 @@ impl Node {
             .filter(|(_, link)| !observed.routed.contains_key(link))
         {
             if let Some(ip) = observed.owners.get(id) {
-                let route = Route {
-                    destination: Cidr::host(*ip),
-                    gateway: None,
-                    link: *link,
-                    onlink: false,
-                    source,
-                };
+                let route = crate::pod_routes::route(*ip, *link, source);
                 // The link may be half set up or being removed, or the address may not be back yet. The next call tries
                 // again.
                 let _not_possible_yet = self.links.set_route(&route);

@@ -37,10 +37,12 @@ fn set_all(ipam: &Ipam, node_ip: Ipv4Addr) -> Result<(), NetlinkError> {
     if find_uplink(&mut links, node_ip)?.is_none() {
         return Ok(());
     }
+    // One link that is only half set up must not keep the other pods without routes.
+    let mut outcome = Ok(());
     for (address, pod) in ipam.owners() {
         if let Some(link) = links.find(&plan::link_name(pod))? {
-            links.set_route(&route(*address, link.index, Some(node_ip)))?;
+            outcome = outcome.and(links.set_route(&route(*address, link.index, Some(node_ip))));
         }
     }
-    Ok(())
+    outcome
 }
