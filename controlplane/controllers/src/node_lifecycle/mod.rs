@@ -146,6 +146,11 @@ fn is_heartbeat(old: &Object, new: &Object) -> bool {
     after.is_some() && after != heartbeat_time(old)
 }
 
+/// Returns whether the node has reported its state, and has not been marked as lost since.
+fn is_reported(node: &Object) -> bool {
+    condition(&node.value(), "Ready").is_some_and(|ready| ready["status"] != "Unknown")
+}
+
 impl Controller for NodeLifecycle {
     fn name(&self) -> &'static str {
         "node-controller"
@@ -210,14 +215,19 @@ impl Controller for NodeLifecycle {
             || self
                 .liveness
                 .was_leader_stalled(context.now - fallback_interval(context.view))
-            || self.liveness.is_reconnecting(&key.name, context.now)
-            || (runs_without_api && silent_for < Some(KUBERNETES_GRACE));
-        if silent && may_be_leader_fault {
-            // The silence may be this leader's own fault.
-            return Plan {
-                requeue_after: Some(self.grace),
-                ..Plan::nothing()
+            || self.liveness.is_reconnecting(&key.name, context.now);
+        if silent && (may_be_leader_fault || (runs_without_api && silent_for < Some(KUBERNETES_GRACE))) {
+            let is_cut_off = !may_be_leader_fault
+                && silent_for >= Some(RECONNECT_WITHIN)
+                && is_reported(&node)
+                && self.liveness.does_api_work(context.now);
+            let mut plan = if is_cut_off {
+                plan::plan_cut_off(&node, context.now)
+            } else {
+                Plan::nothing()
             };
+            plan.requeue_in(self.grace);
+            return plan;
         }
         if silent {
             self.silent_nodes.lock().insert(key.name.clone(), ());

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use trierarch_api::node_problems;
+use trierarch_api::node_problems::{self, Problem};
 use trierarch_api::{Object, Subresource};
 
 use crate::action::{Action, Plan, Report};
@@ -29,6 +29,7 @@ const UNHEALTHY_THRESHOLD_PERCENT: usize = 55;
 
 const SILENT_MESSAGE: &str = "Kubelet stopped posting node status.";
 const BLACKOUT_MESSAGE: &str = "Kubelet stopped posting node status. No node reaches the masters, so the masters may be at fault, and the pods are left as they are.";
+const CUT_OFF_MESSAGE: &str = "the agent responds to the leader, but its requests to the masters fail: allow traffic from the node to their API port, and check its credentials";
 
 /// A node and its observed state.
 pub struct Watched<'a> {
@@ -85,6 +86,37 @@ pub(super) fn plan_in_blackout(node: &Object, now: Timestamp) -> Plan {
     )
 }
 
+/// Plans for a node whose agent runs but cannot use the API, while other nodes can. The node cannot report that itself.
+/// It gets no new pods, and its pods stay ready.
+pub(super) fn plan_cut_off(node: &Object, now: Timestamp) -> Plan {
+    if !is_ready(&node.value()) {
+        let watched = Watched {
+            node,
+            silent: false,
+            pods: &[],
+            evictions_stop: false,
+        };
+        return plan(&watched, now);
+    }
+    let ready = json!({"type": "Ready", "status": "False", "reason": Problem::StaleView.reason(),
+        "message": CUT_OFF_MESSAGE, "lastTransitionTime": seconds(now)});
+    Plan {
+        actions: vec![write_conditions(node, &[ready])],
+        ..Plan::nothing()
+    }
+}
+
+/// Conditions are merged by type, so a concurrent write by the node is not undone.
+fn write_conditions(node: &Object, conditions: &[Value]) -> Action {
+    Action::Patch {
+        key: node.key(),
+        kind: PatchKind::Strategic,
+        patch: json!({"metadata": {"uid": node.uid.0, "resourceVersion": node.resource_version.to_string()},
+            "status": {"conditions": conditions}}),
+        subresource: Some(Subresource::Status),
+    }
+}
+
 fn plan_with(watched: &Watched<'_>, message: &str, now: Timestamp) -> Plan {
     let node = watched.node;
     let value = node.value();
@@ -115,20 +147,11 @@ fn plan_with(watched: &Watched<'_>, message: &str, now: Timestamp) -> Plan {
         plan.actions.push(Action::merge(node, patch));
     }
     if conditions != value["status"]["conditions"].as_array().cloned().unwrap_or_default() {
-        // Conditions are merged by type, so a concurrent write by the node is not undone.
-        let patch = json!({"metadata": {"uid": node.uid.0, "resourceVersion": node.resource_version.to_string()},
-            "status": {"conditions": conditions}});
-        let write = Action::Patch {
-            key: node.key(),
-            kind: PatchKind::Strategic,
-            patch,
-            subresource: Some(Subresource::Status),
-        };
         // Update the taints in the next plan. Both patches require the same resource version, so the second would
         // conflict.
         plan.actions
             .retain(|action| !matches!(action, Action::Patch { key, .. } if *key == node.key()));
-        plan.actions.push(write);
+        plan.actions.push(write_conditions(node, &conditions));
     }
     plan
 }

@@ -327,7 +327,7 @@ fn a_node_is_not_silent_while_its_first_connection_waits_for_those_of_others() {
 }
 
 #[test]
-fn a_node_that_responds_but_cannot_use_the_api_is_lost_late_and_only_if_others_can() {
+fn a_node_that_cannot_use_the_api_while_others_can_gets_no_pods_and_is_lost_late() {
     for do_others_renew in [true, false] {
         let world = World::new(&["a", "b"]);
         let liveness = &world.lifecycle.liveness;
@@ -340,7 +340,12 @@ fn a_node_that_responds_but_cannot_use_the_api_is_lost_late_and_only_if_others_c
                 liveness.cannot_renew("b")
             }
             world.settle();
-            assert_eq!(is_ready(&world.node("a")), second < 50);
+            let is_cut_off = do_others_renew && (10..50).contains(&second);
+            assert_eq!(is_ready(&world.node("a")), second < 50 && !is_cut_off, "{second} s");
+            if is_cut_off {
+                assert_eq!(world.taints("a"), ["node.kubernetes.io/not-ready:NoSchedule"]);
+                assert!(world.pod_is_ready("a"));
+            }
         }
         assert_eq!(world.pod_is_ready("a"), !do_others_renew);
     }

@@ -25,6 +25,7 @@ pub(crate) const FAULTS: &[&Action] = &[
     &process::CLOCK_JUMP,
     &network::PARTITION,
     &network::LOSS,
+    &network::FIREWALL,
     &network::NEW_ADDRESS,
     &disk::SLOW,
     &disk::FULL,

@@ -6,7 +6,7 @@ use anyhow::Result;
 use trierarch_integration::cluster::succeed;
 
 use super::{Action, Effect, Resource};
-use crate::machine::MEMBERS;
+use crate::machine::{MEMBERS, NODES};
 use crate::schedule::Step;
 use crate::world::World;
 
@@ -37,6 +37,24 @@ pub(super) const LOSS: Action = Action {
     effect: Effect::Degraded,
     needs: &[Resource::Network],
     begin: |_, step| drop_packets(step, Some("*"), Some("*"), step.variant.trim_end_matches('%').parse()?),
+    end: Some(heal),
+    ..Action::PLAIN
+};
+
+/// Blocks one TCP port for a node: the masters' API, or its agent's own port.
+pub(super) const FIREWALL: Action = Action {
+    name: "firewall",
+    targets: &NODES,
+    variants: &["api", "agent"],
+    effect: Effect::Outage,
+    needs: &[Resource::Network],
+    begin: |_, step| {
+        let node = step.machine();
+        match step.variant {
+            "api" => add_rules(step, &format!("iifname {node} tcp dport 6443 drop;")),
+            _ => add_rules(step, &format!("oifname {node} tcp dport 10250 drop;")),
+        }
+    },
     end: Some(heal),
     ..Action::PLAIN
 };
@@ -78,6 +96,11 @@ fn drop_packets(step: &Step, from: Option<&str>, to: Option<&str>, percent: u8) 
         .chain(outbound)
         .map(|link| format!("{link} ether type ip {chance} drop; "))
         .collect();
+    add_rules(step, &rules)
+}
+
+fn add_rules(step: &Step, rules: &str) -> Result<()> {
+    let target = step.machine();
     nft(&format!(
         "table bridge {target} {{ chain faults {{ type filter hook forward priority 0; {rules} }}; }}"
     ))
