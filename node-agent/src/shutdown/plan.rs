@@ -41,8 +41,17 @@ pub(super) fn stage(pod: &Pod, container: &str) -> usize {
 /// Returns the termination state of a run that a shutdown interrupted. Many programs exit with 0 on the stop signal.
 /// That must not complete a pod whose work is unfinished, so it counts as a failure.
 pub(crate) fn after_interruption(spec: &PodSpec, name: &str, finished: Finished) -> Finished {
-    let would_complete = find_container(spec, name).is_some_and(|container| !restarts(spec, &container, 0));
-    if finished.exit_code != 0 || !would_complete {
+    let Some(container) = find_container(spec, name) else {
+        return finished;
+    };
+    if restarts(spec, &container, finished.exit_code) && finished.reason != "OOMKilled" {
+        // The reason distinguishes this restart from a crash.
+        return Finished {
+            reason: "NodeShutdown".to_owned(),
+            ..finished
+        };
+    }
+    if finished.exit_code != 0 {
         return finished;
     }
     Finished {
@@ -94,7 +103,7 @@ mod tests {
 
     #[test]
     fn an_interrupted_container_never_completes_its_pod() {
-        let exit_code = |(policy, exit_code): (&str, i32)| {
+        let interrupt = |(policy, exit_code): (&str, i32)| {
             let spec = pod(&json!({"containers": [{"name": "c"}], "restartPolicy": policy}))
                 .spec
                 .unwrap();
@@ -106,11 +115,11 @@ mod tests {
                     ..Finished::default()
                 },
             )
-            .exit_code
         };
         assert_eq!(
-            [("Always", 0), ("OnFailure", 0), ("Never", 0), ("Never", 3)].map(exit_code),
+            [("Always", 0), ("OnFailure", 0), ("Never", 0), ("Never", 3)].map(|case| interrupt(case).exit_code),
             [0, 143, 143, 3]
         );
+        assert_eq!(interrupt(("Always", 137)).reason, "NodeShutdown");
     }
 }

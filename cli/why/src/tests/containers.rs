@@ -207,6 +207,9 @@ fn a_crash_loop_is_reported_until_a_run_outlasts_the_last_one() {
     };
     cluster.state(running(15)).finds(WEB, Cause::Crashing, &["ran for 20s"]);
     cluster.state(running(40)).finds_nothing(WEB);
+    let mut after_reboot = running(15);
+    after_reboot["lastState"]["terminated"]["reason"] = json!("NodeShutdown");
+    cluster.state(after_reboot).finds_nothing(WEB);
 }
 
 #[test]

@@ -27,6 +27,7 @@ pub(super) fn failed_run<'a>(view: &View<'_>, container: Container<'a>) -> Optio
     let is_stopped_sidecar = !may_finish && !container.pod.is_active();
     if (run["exitCode"].as_i64()? == 0 && may_finish)
         || is_stopped_sidecar
+        || (run["reason"] == "NodeShutdown" && restart_policy != "Never")
         || str_field(run, "reason").ends_with("Unknown")
     {
         return None;
