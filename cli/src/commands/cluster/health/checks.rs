@@ -1,10 +1,12 @@
 //! Evaluates health checks: what is failing or about to fail, and how to fix it. This module does no I/O; `gather.rs`
 //! and `remote.rs` collect the inputs.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use jiff::Timestamp;
 use serde_json::Value;
+use trierarch_api::json::{items, texts};
 use trierarch_api::node_problems;
 use trierarch_client::Error;
 
@@ -165,6 +167,14 @@ pub fn connection(readiness: Result<&Readiness, &Error>, does_any_serve: bool) -
     Outcome::with_severity(!does_any_serve, problem, fix)
 }
 
+/// Returns whether a node can forget a master that it saved: three others are live, and this one is not among them.
+/// `live` is the EndpointSlice of the Service `kubernetes`.
+pub fn is_replaced(server: &str, live: &Value) -> bool {
+    let live = Vec::from_iter(items(live, "endpoints").flat_map(|endpoint| texts(endpoint, "addresses")));
+    let address = server.trim_start_matches("https://").parse::<SocketAddr>();
+    live.len() >= 3 && address.is_ok_and(|address| !live.contains(&address.ip().to_string().as_str()))
+}
+
 /// Checks a master that responds, given its `/raft/v1/status`.
 pub fn master(status: &Value, readiness: &Readiness, does_any_serve: bool) -> Outcome {
     let unready = readiness.problem.as_ref().map(|why| format!("it cannot serve: {why}"));
@@ -244,7 +254,10 @@ pub fn node(node: &Value, lease: &Value, now: Timestamp) -> Vec<Outcome> {
         // The other conditions and the Lease of a silent node are out of date.
         return vec![Outcome::failure(
             message(ready),
-            format!("run trierarch health on that node; if it is permanently lost, run kubectl delete node {name}"),
+            format!(
+                "on that node, fix what trierarch health reports and read the agent's log; if the node is permanently \
+                 lost, run kubectl delete node {name}"
+            ),
         )];
     }
     let problem = |condition: &Value| {
@@ -369,6 +382,22 @@ mod tests {
         assert!(check(cut_off(), "this member was removed", true).contains("trierarch leave"));
         assert!(check(cut_off(), "no quorum", false).contains("raft recover"));
         assert!(!check(cut_off(), "no quorum", true).contains("raft recover"));
+    }
+
+    #[test]
+    fn a_saved_master_is_replaced_once_three_others_are_live() {
+        let is_replaced = |hosts: &[u8]| {
+            let endpoints = Vec::from_iter(
+                hosts
+                    .iter()
+                    .map(|host| json!({"addresses": [format!("10.0.0.{host}")]})),
+            );
+            is_replaced("https://10.0.0.1:6443", &json!({"endpoints": endpoints}))
+        };
+        assert_eq!(
+            [&[2, 3][..], &[1, 2, 3], &[2, 3, 4]].map(is_replaced),
+            [false, false, true]
+        );
     }
 
     #[test]

@@ -1,4 +1,5 @@
-//! Checks that a node can reach other nodes. The masters cannot tell, because both nodes may reach them.
+//! Checks that the agents' port can be reached from other nodes and from a master. A node stays ready without that,
+//! because it opens its own connections to the masters.
 
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -6,7 +7,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde_json::Value;
 use tokio::net::TcpStream;
-use trierarch_api::json::{items, str_field};
+use trierarch_api::json::{at, items, str_field};
+use trierarch_client::{Client, Request};
 
 use super::checks::{Check, Outcome};
 use crate::machine::STREAMING_PORT;
@@ -43,6 +45,39 @@ pub(super) async fn unreachable(nodes: &Value, own_name: &str) -> Vec<Check> {
         .into_iter()
         .flatten()
         .collect()
+}
+
+/// Returns a warning for each ready node whose agent the client's master cannot reach.
+pub(super) async fn unreachable_from_master(client: &Client, nodes: &Value) -> Vec<Check> {
+    let probe = async |name: &str| {
+        let request = Request {
+            timeout: Some(TIMEOUT),
+            ..Request::get(format!("/api/v1/nodes/{name}/proxy/healthz"))
+        };
+        let problem = match client.raw(request).await {
+            Ok(response) if !response.status.is_server_error() => return None,
+            Ok(response) => format!("status {}", response.status),
+            Err(error) => error.to_string(),
+        };
+        let warning = Outcome::Warning {
+            problem: format!("{problem}, so logs, exec and metrics may fail for its pods"),
+            fix: format!("allow traffic from the masters to the node's TCP port {STREAMING_PORT}"),
+        };
+        Some(warning.for_subject(format!("connection from a master to node {name}")))
+    };
+    let probes = join_all(ready_agents(nodes).take(PEERS_MAX).map(probe)).await;
+    probes.into_iter().flatten().collect()
+}
+
+/// Returns the names of the ready nodes that run our agent. A simulated node has no port.
+fn ready_agents(nodes: &Value) -> impl Iterator<Item = &str> {
+    let is_ready = |node: &&Value| {
+        items(&node["status"], "conditions").any(|one| one["type"] == "Ready" && one["status"] == "True")
+    };
+    items(nodes, "items")
+        .filter(is_ready)
+        .filter(|node| at(node, "/status/nodeInfo/containerRuntimeVersion").starts_with("trierarch://"))
+        .map(|node| str_field(&node["metadata"], "name"))
 }
 
 fn addresses<'a>(nodes: &'a Value, own_name: &str) -> Vec<(&'a str, IpAddr)> {

@@ -15,6 +15,7 @@ use crate::cluster::masters::{ClusterMasters, Master};
 use crate::machine::Instance;
 
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+const LIVE_MASTERS: &str = "/apis/discovery.k8s.io/v1/namespaces/default/endpointslices/kubernetes";
 const READINESS_TIMEOUT: Duration = Duration::from_secs(3);
 const LIST_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -74,8 +75,15 @@ pub(super) async fn own_node(instance: &Instance) -> anyhow::Result<Vec<Check>> 
         .iter()
         .flatten()
         .find(|(readiness, _)| readiness.problem.is_none());
+    let live = match serving {
+        Some((_, client)) => client.get(LIVE_MASTERS).await.unwrap_or_default(),
+        None => Value::Null,
+    };
     let mut checks = Vec::new();
     for (server, probe) in servers.iter().zip(&probes) {
+        if probe.is_err() && checks::is_replaced(server, &live) {
+            continue;
+        }
         let subject = format!("master at {}", server.trim_start_matches("https://"));
         let readiness = probe.as_ref().map(|(readiness, _)| readiness);
         checks
@@ -123,7 +131,9 @@ async fn nodes(client: &Client) -> Result<Vec<Check>, Error> {
     let (nodes, leases): (Value, Value) = tokio::try_join!(client.get("/api/v1/nodes"), client.get(LEASES))?;
     let leases = by_name(&leases);
     let check = |(name, node)| node_checks(name, node, leases.get(name).unwrap_or(&&Value::Null));
-    Ok(by_name(&nodes).into_iter().flat_map(check).collect())
+    let mut checks = Vec::from_iter(by_name(&nodes).into_iter().flat_map(check));
+    checks.extend(peers::unreachable_from_master(client, &nodes).await);
+    Ok(checks)
 }
 
 fn node_checks(name: &str, node: &Value, lease: &Value) -> Vec<Check> {
