@@ -346,7 +346,7 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::Raft(args) => commands::raft::run(&args),
         CliCommand::Rotate(args) => commands::cluster::rotate::run(&args),
         CliCommand::Audit(args) => commands::audit::run(&args),
-        CliCommand::Server(args) => commands::machine::server::run(args),
+        CliCommand::Server(args) => commands::machine::server::run(args).map_err(data_dir::advise_on_disk_failure),
         CliCommand::Agent(args) => commands::machine::agent::run(args),
         CliCommand::JoinToken(args) => commands::machine::join_token::run(&args),
         CliCommand::Machines(args) => commands::machine::machines::run(&args),

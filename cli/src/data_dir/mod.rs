@@ -2,6 +2,7 @@
 //! system.
 
 mod disk;
+mod failure;
 mod loop_device;
 mod probe;
 #[cfg(test)]
@@ -12,6 +13,7 @@ use std::path::Path;
 
 use anyhow::Context as _;
 pub use disk::{release, unlock_image};
+pub use failure::advise_on_disk_failure;
 use trierarch_runtime::private;
 
 use crate::cluster::aside::CLUSTER_ENTRIES;

@@ -31,7 +31,7 @@ use crate::quantity;
 Examples:
   trierarch up                          three masters and two nodes in /var/lib/trierarch
   trierarch up --masters 1 --nodes 1    the smallest cluster
-  trierarch up --name test --data-dir /tmp/test --network 10.132.0.0 --port 7443
+  trierarch up --name test --data-dir /tmp/test --network 10.132.0.0/24 --port 7443
                                         a second cluster beside the first
 
 After trierarch stop, a power failure or a reboot, an existing cluster resumes with all its data. You can then add masters and nodes, and
@@ -50,7 +50,7 @@ pub struct Args {
     #[arg(long)]
     pub nodes: Option<u8>,
     /// Network of masters and nodes, a /24 [default: 10.131.0.0, or another one that is free]
-    #[arg(long)]
+    #[arg(long, value_parser = parse_network)]
     pub network: Option<Ipv4Addr>,
     /// Port on 127.0.0.1 that forwards to the masters' API [default: 6443, or another one that is free]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..))]
@@ -395,4 +395,9 @@ pub async fn send_to_supervisor(data_dir: &Path, command: &SupervisorCommand) ->
         )
     })?;
     supervisor::send_command(&topology, command).await
+}
+
+fn parse_network(text: &str) -> Result<Ipv4Addr, &'static str> {
+    let address = text.strip_suffix("/24").unwrap_or(text);
+    address.parse().or(Err("specify a /24, such as 10.131.0.0/24"))
 }
