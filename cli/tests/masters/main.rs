@@ -1,0 +1,10 @@
+//! Tests masters that run as processes of the real program, and the commands that manage them. Needs no root.
+
+#![allow(clippy::unwrap_used, reason = "a panic is the intended way for a test to fail")]
+
+mod auditing;
+mod envtest;
+mod experiments;
+mod operations;
+#[path = "../support/mod.rs"]
+mod support;

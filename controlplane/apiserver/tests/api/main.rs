@@ -1,0 +1,14 @@
+//! Tests the API server over HTTP, in one process. Each test has its own server and store.
+
+mod binding;
+mod bounds;
+mod extensions;
+mod faults;
+mod nodes;
+mod protobuf;
+mod proxying;
+mod requests;
+mod subscribe;
+#[path = "../support/mod.rs"]
+mod support;
+mod unauthenticated;
