@@ -42,8 +42,35 @@ install_rust() {
   rustup default stable >/dev/null
 }
 
-# Installs the build tools (Rust, and a C++ compiler and libclang for RocksDB), and builds RocksDB if necessary.
-prepare_build() {
+# Prints the oldest release of Rust that can build the workspace, such as 1.95.
+required_rust() { sed -n 's/^rust-version = "\(.*\)"/\1/p' Cargo.toml; }
+
+# rust_release [COMMAND...]: prints the release of the default compiler, or of the one that COMMAND runs.
+rust_release() { "$@" rustc --version 2>/dev/null | sed -n 's/^rustc \([0-9]*\.[0-9]*\).*/\1/p'; }
+
+is_new_enough() { [ -n "$1" ] && printf '%s\n' "$(required_rust)" "$1" | sort -VC; }
+
+is_reference_rust() { [ "$(rust_release)" = "$(required_rust)" ]; }
+
+# Selects a compiler that is new enough. Prefers one that is installed, because not every machine can download another.
+select_rust() {
+  is_new_enough "$(rust_release)" && return
+  local toolchain
+  for toolchain in $(rustup toolchain list 2>/dev/null | cut -d' ' -f1); do
+    if is_new_enough "$(rust_release rustup run "$toolchain")"; then export RUSTUP_TOOLCHAIN=$toolchain; return; fi
+  done
+  if [ -n "$(rust_release)" ] && command -v rustup >/dev/null; then
+    # Leave the user's default toolchain as it is.
+    say "Rust $(rust_release) is too old, installing Rust $(required_rust) beside it"
+    rustup toolchain install --no-self-update "$(required_rust)" >/dev/null && export RUSTUP_TOOLCHAIN=$(required_rust)
+  elif [ -z "$(rust_release)" ]; then
+    install_rust
+  fi
+  is_new_enough "$(rust_release)"
+}
+
+# Installs the build tools: Rust, and a C++ compiler and libclang for RocksDB.
+prepare_compilers() {
   [ -d "$HOME/.cargo/bin" ] && PATH=$HOME/.cargo/bin:$PATH
   # Cargo needs the CA certificates to download crates.
   install_missing g++:g++ make:make /etc/ssl/certs/ca-certificates.crt:ca-certificates
@@ -51,10 +78,25 @@ prepare_build() {
   if ! compgen -G '/usr/lib/llvm-*/lib/libclang[.-][s0-9]*' >/dev/null && ! compgen -G '/usr/lib/*/libclang[.-][s0-9]*' >/dev/null; then
     install_missing /nonexistent/clang:clang /nonexistent/libclang:libclang-dev
   fi
-  command -v cargo >/dev/null || install_rust ||
-    { say "Rust is missing and could not be installed: see https://rustup.rs, then run this command again"; return 1; }
-  eval "$(raft/rocksdb.sh env)"
+  select_rust || {
+    say "Rust $(required_rust) or newer is missing and could not be installed: see https://rustup.rs, then run this command again"
+    return 1
+  }
+  # A newer compiler may have new lints that are errors by default. Cargo appends these flags to those of its configuration.
+  if ! is_reference_rust; then
+    export "CARGO_TARGET_$(rustc --print host-tuple | tr a-z- A-Z_)_RUSTFLAGS=--cap-lints=warn"
+  fi
 }
+
+# Builds RocksDB if necessary, unless ROCKSDB_LIB_DIR names another library.
+prepare_rocksdb() {
+  # A library in the cache may belong to another checkout, with another version.
+  if [[ -n ${ROCKSDB_LIB_DIR:-} && $ROCKSDB_LIB_DIR != */rocksdb-*+*-* ]]; then return; fi
+  local variables
+  variables=$(raft/rocksdb.sh env) && eval "$variables"
+}
+
+prepare_build() { prepare_compilers && prepare_rocksdb; }
 
 # Installs the packages that a node needs.
 prepare_node() {
@@ -77,6 +119,6 @@ prepare_tests() {
   # An installed kubectl is kept. Debian's is old (1.20), but the tests work with either.
   install_missing nft:nftables ip:iproute2 curl:curl skopeo:skopeo "$busybox:busybox-static" conntrack:conntrack iptables:iptables \
     mmdebstrap:mmdebstrap mkfs.ext4:e2fsprogs losetup:mount setpriv:util-linux kubectl:kubernetes-client git:git ssh-agent:openssh-client \
-    "$initdb:postgresql" jq:jq openssl:openssl chromium-headless-shell:chromium-headless-shell \
+    dpkg-shlibdeps:dpkg-dev strip:binutils "$initdb:postgresql" jq:jq openssl:openssl chromium-headless-shell:chromium-headless-shell \
     "${faketime:-/nonexistent/libfaketime}:libfaketime"
 }

@@ -9,6 +9,11 @@ use anyhow::{Result, anyhow};
 
 use crate::wait;
 
+/// Returns whether `TRIERARCH_LONG` is set, which asks for the repetitions that CI leaves out.
+pub fn is_long() -> bool {
+    std::env::var_os("TRIERARCH_LONG").is_some()
+}
+
 /// Steps that share a state.
 pub struct Steps<S> {
     state: S,

@@ -40,6 +40,15 @@ fn read(path: String) -> String {
         .unwrap_or_default()
 }
 
+/// Returns the network links of this thread's namespace. `/sys/class/net` may show those of another one.
+pub fn links() -> Vec<String> {
+    let table = read("/proc/thread-self/net/dev".to_owned());
+    let rows = table.lines().filter_map(|line| line.split_once(':'));
+    let mut names = Vec::from_iter(rows.map(|(name, _)| name.trim().to_owned()));
+    names.sort();
+    names
+}
+
 impl HostResources {
     /// Collects the resources of the cluster `name`.
     pub fn of(name: &str) -> Self {
@@ -76,10 +85,7 @@ impl HostResources {
             .map(|output| output.stdout)
             .unwrap_or_default();
         Self {
-            links: names("/sys/class/net")
-                .into_iter()
-                .filter(|name| belongs_to_cluster(name))
-                .collect(),
+            links: links().into_iter().filter(|name| belongs_to_cluster(name)).collect(),
             mounts,
             namespaces: names("/run/netns")
                 .into_iter()

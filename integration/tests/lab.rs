@@ -124,9 +124,9 @@ fn run_lesson(lesson: &Path, name: &str, options: &Options) -> Result<()> {
     if lab_dir.exists() {
         bail!("{} was left behind", lab_dir.display());
     }
-    let links = std::fs::read_dir("/sys/class/net")?
-        .flatten()
-        .filter(|entry| entry.file_name().to_string_lossy().starts_with("tri-lbt"));
+    let links = trierarch_integration::traces::links()
+        .into_iter()
+        .filter(|name| name.starts_with("tri-lbt"));
     match links.count() {
         0 => Ok(()),
         left => bail!("{left} links were left behind"),

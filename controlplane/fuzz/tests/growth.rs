@@ -17,12 +17,17 @@ fn time_grows_linearly_with_input_size() {
 
 #[test]
 fn time_grows_linearly_with_every_list_and_map_field() {
+    let size = if std::env::var_os("TRIERARCH_LONG").is_some() {
+        SIZE
+    } else {
+        SIZE / 4
+    };
     let fields = CollectionField::all();
     let messages = fields.iter().filter_map(|field| {
         Some(format!(
             "{}: {}",
             field.name(),
-            excess(SIZE, &|count| field.work(count))?
+            excess(size, &|count| field.work(count))?
         ))
     });
     let failures: Vec<String> = messages.collect();

@@ -24,15 +24,21 @@ fn lessons() -> Vec<PathBuf> {
     files
 }
 
-/// The number of repetitions of each lesson, overriding the number in its file.
-const REPETITIONS: u32 = 3;
+/// Returns the number of repetitions of each lesson, which overrides the number in its file.
+fn repetitions() -> u32 {
+    if std::env::var_os("TRIERARCH_LONG").is_some() {
+        3
+    } else {
+        1
+    }
+}
 
 fn simulate(file: &Path, seed: u64) -> Report {
     let text = std::fs::read_to_string(file).expect("readable");
     let mut experiment = Experiment::read(&text).unwrap_or_else(|error| panic!("{}: {error}", file.display()));
-    experiment.repetitions = REPETITIONS;
+    experiment.repetitions = repetitions();
     let output = Command::new(env!("CARGO_BIN_EXE_trierarch-lab-sim"))
-        .args(["--seed", &seed.to_string(), "--repetitions", &REPETITIONS.to_string()])
+        .args(["--seed", &seed.to_string(), "--repetitions", &repetitions().to_string()])
         .arg(file)
         .output()
         .expect("the program is built beside its tests");

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use trierarch_integration::cluster::{run, succeed, text};
+use trierarch_integration::steps::is_long;
 
 use crate::{NAMESPACES, World};
 
@@ -164,12 +165,22 @@ pub(crate) fn compare(world: &World) -> Result<()> {
     Ok(())
 }
 
+/// Returns the combinations to compare. The short form has every fifth, which includes each source and destination.
+fn pairs(sources: &[&'static str], destinations: &[&'static str]) -> Vec<(&'static str, &'static str)> {
+    let mut pairs = Vec::new();
+    for (row, from) in sources.iter().enumerate() {
+        for (column, to) in destinations.iter().enumerate() {
+            if is_long() || (row + column) % 5 == 0 {
+                pairs.push((*from, *to));
+            }
+        }
+    }
+    pairs
+}
+
 fn out_of_a_pod(world: &World) -> Result<Vec<String>> {
     let mut problems = Vec::new();
-    for (from, to) in REMOTE_SOURCES
-        .iter()
-        .flat_map(|from| LOCAL_DESTINATIONS.iter().map(move |to| (*from, *to)))
-    {
+    for (from, to) in pairs(REMOTE_SOURCES, LOCAL_DESTINATIONS) {
         let source = format!("box:{from}");
         let (expected, found) = (users_directory()?, users_directory()?);
         let before = files(found.path())?;
@@ -203,10 +214,7 @@ fn into_a_pod(world: &World) -> Result<Vec<String>> {
     symlink("a", path("dir/link"))?;
     symlink("dir", path("current"))?;
     let mut problems = Vec::new();
-    for (from, to) in LOCAL_SOURCES
-        .iter()
-        .flat_map(|from| REMOTE_DESTINATIONS.iter().map(move |to| (*from, *to)))
-    {
+    for (from, to) in pairs(LOCAL_SOURCES, REMOTE_DESTINATIONS) {
         let mut copies = Vec::new();
         for ours in [false, true] {
             world.exec_script(

@@ -97,11 +97,7 @@ fn main() -> Result<ExitCode> {
     succeed(&mut machine(&["clean"]))?;
     succeed(&mut machine(&["install"]))?;
     std::fs::create_dir_all(media())?;
-    let package = succeed(
-        Command::new(package_dir().join("package"))
-            .arg(binary()?)
-            .args(["--fast", "--compress-type=gz"]),
-    )?;
+    let package = succeed(Command::new(package_dir().join("package")).arg(binary()?).arg("--fast"))?;
     std::fs::copy(package.trim(), media().join("trierarch.deb"))?;
     if let Some(older) = older {
         std::fs::copy(older, media().join("older"))?;

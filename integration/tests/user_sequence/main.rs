@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use trierarch_integration::cluster::{Cluster, fail};
-use trierarch_integration::steps::Steps;
+use trierarch_integration::steps::{Steps, is_long};
 use trierarch_integration::traces::HostResources;
 use trierarch_integration::traffic::Traffic;
 
@@ -122,8 +122,9 @@ fn main() -> ExitCode {
             "restarted_agents_adopt_their_containers",
             faults::restarted_agents_adopt_their_containers,
         );
-    for round in 1..=5 {
-        steps.step(&format!("the_leader_is_killed_{round}_of_5"), move |world| {
+    let rounds = if is_long() { 5 } else { 2 };
+    for round in 1..=rounds {
+        steps.step(&format!("the_leader_is_killed_{round}_of_{rounds}"), move |world| {
             faults::leader_is_killed(world, round)
         });
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use crate::core::Core;
@@ -90,25 +91,30 @@ impl Core {
 
     /// Shuts down the core, waits until it has released the state machine, and starts a new core with elections
     /// disabled.
-    async fn start_new_core(&self, timers: Timers, log: LogStore) -> Result<Raft, String> {
-        let failed = |error: &dyn std::fmt::Display| format!("could not restart Raft: {error}");
-        self.raft().shutdown().await.map_err(|error| failed(&error))?;
-        let returned = std::mem::replace(&mut *self.raft_core.state_machine.lock(), oneshot::channel().1);
-        let returned = tokio::time::timeout(TIMEOUT, returned)
-            .await
-            .map_err(|_elapsed| failed(&"the state machine is still in use"))?;
-        let (state_machine, next) = returned.map_err(|error| failed(&error))?.lend();
-        // the next core assumes that everything in the log is durable
-        log.sync_all().await.map_err(|error| failed(&error))?;
-        self.raft_core.core_applied.send_replace(None);
-        *self.raft_core.state_machine.lock() = next;
-        let config = raft_config(&self.config, timers, false).map_err(|error| failed(&error))?;
-        let factory = ClientFactory {
-            peers: Arc::clone(&self.peers),
-        };
-        Raft::new(self.config.node_id, Arc::new(config), factory, log, state_machine)
-            .await
-            .map_err(|error| failed(&error))
+    ///
+    /// The future is boxed so that openraft's core is not compiled again in every crate that writes to the store.
+    #[inline(never)]
+    fn start_new_core(&self, timers: Timers, log: LogStore) -> BoxFuture<'_, Result<Raft, String>> {
+        Box::pin(async move {
+            let failed = |error: &dyn std::fmt::Display| format!("could not restart Raft: {error}");
+            self.raft().shutdown().await.map_err(|error| failed(&error))?;
+            let returned = std::mem::replace(&mut *self.raft_core.state_machine.lock(), oneshot::channel().1);
+            let returned = tokio::time::timeout(TIMEOUT, returned)
+                .await
+                .map_err(|_elapsed| failed(&"the state machine is still in use"))?;
+            let (state_machine, next) = returned.map_err(|error| failed(&error))?.lend();
+            // the next core assumes that everything in the log is durable
+            log.sync_all().await.map_err(|error| failed(&error))?;
+            self.raft_core.core_applied.send_replace(None);
+            *self.raft_core.state_machine.lock() = next;
+            let config = raft_config(&self.config, timers, false).map_err(|error| failed(&error))?;
+            let factory = ClientFactory {
+                peers: Arc::clone(&self.peers),
+            };
+            Raft::new(self.config.node_id, Arc::new(config), factory, log, state_machine)
+                .await
+                .map_err(|error| failed(&error))
+        })
     }
 
     /// Enables elections after a leader has made contact, or after a timeout. A new core knows of no leader lease, so

@@ -26,8 +26,13 @@ fn regression_seeds_pass() {
 }
 
 #[test]
-fn invariants_hold_for_300_seeds() {
-    let (passed, report) = simulate(&["--seeds", "300"]);
+fn invariants_hold_for_many_seeds() {
+    let seeds = if std::env::var_os("TRIERARCH_LONG").is_some() {
+        "3000"
+    } else {
+        "100"
+    };
+    let (passed, report) = simulate(&["--seeds", seeds]);
     assert!(passed, "{report}");
 }
 

@@ -1,0 +1,165 @@
+//! Builds the tests with cargo, and reads its JSON messages.
+
+use std::io::{self, BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use serde_json::Value;
+
+use crate::clock;
+use crate::program::{Class, Program};
+
+/// The kernel shares CPU time equally among sessions, so a background build gets its own, with the lowest priority.
+const IN_BACKGROUND: &str = r#"{ echo 19 >/proc/self/autogroup; } 2>/dev/null; exec nice -n 19 cargo "$@""#;
+
+pub(crate) struct Workspace {
+    root: PathBuf,
+    pub(crate) target_dir: PathBuf,
+    /// The names of the end-to-end suites.
+    suites: Vec<String>,
+}
+
+/// One run of cargo.
+pub(crate) struct Stage {
+    title: &'static str,
+    targets: Vec<String>,
+    /// Whether this stage builds the end-to-end suites. Any other stage runs beside tests.
+    is_end_to_end: bool,
+}
+
+/// The result of a [`Stage`].
+pub(crate) struct Build {
+    pub(crate) title: &'static str,
+    pub(crate) elapsed: Duration,
+    pub(crate) is_success: bool,
+    /// The compiler's and Clippy's errors and warnings.
+    pub(crate) diagnostics: Vec<String>,
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn items(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
+}
+
+impl Workspace {
+    pub(crate) fn read() -> io::Result<Self> {
+        let output = Command::new("cargo")
+            .args(["metadata", "--no-deps", "--format-version=1"])
+            .stderr(Stdio::inherit())
+            .output()?;
+        let metadata: Value = serde_json::from_slice(&output.stdout)?;
+        let mut workspace = Self {
+            root: text(&metadata["workspace_root"]).into(),
+            target_dir: text(&metadata["target_directory"]).into(),
+            suites: Vec::new(),
+        };
+        for package in items(&metadata["packages"]) {
+            let directory = workspace.directory_of(package);
+            for target in items(&package["targets"]).filter(|target| target["kind"][0] == "test") {
+                let name = text(&target["name"]);
+                if Class::of(&directory, name).is_end_to_end() {
+                    workspace.suites.push(name.to_owned());
+                }
+            }
+        }
+        Ok(workspace)
+    }
+
+    /// Returns the runs of cargo, in order. All build the whole workspace with its tests' features, so that no crate is
+    /// compiled twice.
+    pub(crate) fn stages(&self, is_quick: bool) -> Vec<Stage> {
+        let suites = self.suites.iter().map(|name| format!("--test={name}"));
+        let end_to_end = Stage {
+            title: "the programs and the end-to-end suites",
+            targets: suites.chain(["--bins".to_owned()]).collect(),
+            is_end_to_end: true,
+        };
+        let others = Stage {
+            title: "the other tests",
+            targets: vec!["--tests".to_owned(), "--examples".to_owned()],
+            is_end_to_end: false,
+        };
+        if is_quick {
+            vec![others]
+        } else {
+            vec![end_to_end, others]
+        }
+    }
+
+    /// Runs a stage, and passes each of its test programs to `compiled` as soon as it can run.
+    pub(crate) fn build(&self, stage: &Stage, compiled: &mut dyn FnMut(Program)) -> Build {
+        let began = clock::now();
+        let mut diagnostics = Vec::new();
+        let result = self.run_cargo(stage, compiled, &mut diagnostics);
+        diagnostics.extend(result.as_ref().err().map(|error| format!("cannot run cargo: {error}")));
+        Build {
+            title: stage.title,
+            elapsed: began.elapsed(),
+            is_success: result.unwrap_or(false),
+            diagnostics,
+        }
+    }
+
+    fn run_cargo(
+        &self,
+        stage: &Stage,
+        compiled: &mut dyn FnMut(Program),
+        diagnostics: &mut Vec<String>,
+    ) -> io::Result<bool> {
+        let mut command = Command::new(if stage.is_end_to_end { "cargo" } else { "setsid" });
+        if !stage.is_end_to_end {
+            command.args(["sh", "-c", IN_BACKGROUND, "sh"]);
+        }
+        command.args(["build", "--workspace", "--keep-going", "--message-format=json"]);
+        command.args((!stage.is_end_to_end).then_some("--quiet"));
+        let mut child = command
+            .args(&stage.targets)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .spawn()?;
+        let mut suites = Vec::new();
+        for line in BufReader::new(child.stdout.take().expect("the output is piped")).lines() {
+            let message: Value = serde_json::from_str(&line?).unwrap_or_default();
+            diagnostics.extend(message["message"]["rendered"].as_str().map(str::to_owned));
+            match self.test_program(&message) {
+                Some(program) if program.class.is_end_to_end() != stage.is_end_to_end => {}
+                Some(program) if stage.is_end_to_end => suites.push(program),
+                Some(program) => compiled(program),
+                None => {}
+            }
+        }
+        let is_success = child.wait()?.success();
+        // The suites run `trierarch` without depending on it in cargo, so they wait for the whole stage.
+        suites.sort_by_key(Program::rank);
+        suites.into_iter().filter(|_| is_success).for_each(compiled);
+        Ok(is_success)
+    }
+
+    fn test_program(&self, message: &Value) -> Option<Program> {
+        let executable = message["executable"].as_str()?;
+        let directory = self.directory_of(message);
+        let target = text(&message["target"]["name"]);
+        let (name, class) = match text(&message["target"]["kind"][0]) {
+            "test" => (format!("{directory}:{target}"), Class::of(&directory, target)),
+            _ if message["profile"]["test"] == true => (directory.clone(), Class::Plain),
+            _ => return None,
+        };
+        Some(Program {
+            name,
+            class,
+            package_dir: self.root.join(directory),
+            executable: executable.into(),
+        })
+    }
+
+    /// Returns the directory of a package or an artifact, relative to the workspace.
+    fn directory_of(&self, item: &Value) -> String {
+        let directory = Path::new(text(&item["manifest_path"])).parent();
+        let relative = directory.and_then(|directory| directory.strip_prefix(&self.root).ok());
+        relative.unwrap_or(Path::new("")).display().to_string()
+    }
+}

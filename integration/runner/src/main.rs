@@ -1,0 +1,101 @@
+//! Builds the workspace's tests and runs them side by side, for `./test`.
+//!
+//! The end-to-end suites mostly wait, so they are built first and run while the other tests are being compiled. Each
+//! other test program starts as soon as it has been built. [`queue`] decides what may run at the same time.
+//!
+//! ```text
+//! trierarch-test-runner [--quick] [--allow-warnings] [PART OF A PROGRAM'S NAME]...
+//! ```
+
+#![allow(clippy::print_stdout, reason = "a test runner prints its results")]
+
+mod cargo;
+mod clock;
+mod process;
+mod program;
+mod queue;
+mod report;
+mod transcript;
+
+use std::process::ExitCode;
+use std::sync::mpsc;
+use std::{io, thread};
+
+use crate::cargo::{Build, Workspace};
+use crate::program::{Class, Program};
+use crate::queue::Queue;
+use crate::report::Report;
+
+enum Event {
+    Compiled(Program),
+    Built(Build),
+    Finished(Program, process::Outcome),
+}
+
+struct Options {
+    /// Runs only the programs that need neither root nor a cluster.
+    is_quick: bool,
+    allows_warnings: bool,
+    filters: Vec<String>,
+}
+
+impl Options {
+    fn read() -> Self {
+        let (flags, filters): (Vec<_>, _) = std::env::args().skip(1).partition(|word| word.starts_with("--"));
+        Self {
+            is_quick: flags.iter().any(|flag| flag == "--quick"),
+            allows_warnings: flags.iter().any(|flag| flag == "--allow-warnings"),
+            filters,
+        }
+    }
+
+    fn selects(&self, program: &Program) -> bool {
+        (!self.is_quick || program.class == Class::Plain)
+            && (self.filters.is_empty() || self.filters.iter().any(|part| program.name.contains(part)))
+    }
+}
+
+fn main() -> io::Result<ExitCode> {
+    let options = Options::read();
+    let workspace = Workspace::read()?;
+    let logs = workspace.target_dir.join("test-logs");
+    std::fs::create_dir_all(&logs)?;
+    let mut report = Report::new(options.allows_warnings);
+    let mut queue = Queue::new(thread::available_parallelism()?.get());
+    let (sender, events) = mpsc::channel();
+
+    let stages = workspace.stages(options.is_quick);
+    let mut stages_left = stages.len();
+    let builder = sender.clone();
+    thread::spawn(move || {
+        for stage in stages {
+            let build = workspace.build(&stage, &mut |program| drop(builder.send(Event::Compiled(program))));
+            drop(builder.send(Event::Built(build)));
+        }
+    });
+
+    while stages_left > 0 || !queue.is_empty() {
+        match events.recv().map_err(io::Error::other)? {
+            Event::Compiled(program) if options.selects(&program) => queue.add(program),
+            Event::Compiled(_) => {}
+            Event::Built(build) => {
+                stages_left -= 1;
+                report.add_build(&build);
+            }
+            Event::Finished(program, outcome) => {
+                queue.finish(&program);
+                std::fs::write(logs.join(program.log_name()), &outcome.transcript.text)?;
+                report.add_program(&program, outcome);
+            }
+        }
+        while let Some(program) = queue.start_next() {
+            let sender = sender.clone();
+            thread::spawn(move || {
+                let outcome = process::run(&program);
+                drop(sender.send(Event::Finished(program, outcome)));
+            });
+        }
+    }
+    println!("The output of each test program is in {}.", logs.display());
+    Ok(report.finish())
+}
