@@ -12,7 +12,7 @@ PROGRESS_SECONDS=30
 sample_millis() {
   local TIMEFORMAT='%3U' seconds work
   work=$(mktemp -d)
-  seconds=$({ time rustc - -O -Ccodegen-units=1 --emit=obj --out-dir "$work" 2>/dev/null <<<'fn main() {
+  seconds=$({ time rustc - --edition=2024 -O -Ccodegen-units=1 --emit=obj --out-dir "$work" 2>/dev/null <<<'fn main() {
     let mut words: Vec<String> = std::env::args().collect();
     words.sort();
     println!("{:?}", std::collections::BTreeMap::from_iter(words.iter().zip(0..)));
