@@ -29,6 +29,9 @@ mod registries;
 mod standalone;
 mod waiting_for_pods;
 
+/// The version with the Git commit, if `build.rs` has found one.
+const VERSION: &str = env!("TRIERARCH_VERSION");
+
 /// The default data directory.
 pub const DEFAULT_DATA_DIR: &str = "/var/lib/trierarch";
 
@@ -36,7 +39,7 @@ pub const DEFAULT_DATA_DIR: &str = "/var/lib/trierarch";
 #[derive(Parser, Debug)]
 #[command(
     name = "trierarch",
-    version,
+    version = VERSION,
     propagate_version = true,
     arg_required_else_help = true,
     after_help = "\
@@ -227,6 +230,7 @@ fn is_broken_pipe_panic(panic: &str) -> bool {
 
 fn main() -> ExitCode {
     exit_quietly_on_broken_pipe();
+    trierarch_api::release::set_version(VERSION);
     let words: Vec<std::ffi::OsString> = std::env::args_os().collect();
     if let Some(words) = trierarch_kubectl::called_as_kubectl(&words) {
         let _installed = trierarch_tls::provider().install_default();
@@ -408,6 +412,7 @@ mod tests {
         let releases = [
             include_str!("../tests/released/cd99fc9/command-line.txt"),
             include_str!("../tests/released/5025015/command-line.txt"),
+            include_str!("../tests/released/1947cde7/command-line.txt"),
         ];
         for line in releases.into_iter().flat_map(str::lines) {
             let (options, command_path): (Vec<_>, Vec<_>) =

@@ -257,6 +257,22 @@ fn product_code(path: &Path) -> String {
         .join("\n")
 }
 
+/// The symbolic links keep commands working at their former paths.
+#[test]
+fn the_integration_readme_lists_every_entry_and_no_link_dangles() {
+    let folder = root().join("integration");
+    let index = text(&folder.join("README.md"));
+    for entry in std::fs::read_dir(&folder).expect("readable").flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        assert!(entry.path().exists(), "the link integration/{name} dangles");
+        let slash = if entry.path().is_dir() { "/" } else { "" };
+        assert!(
+            name == "README.md" || name.starts_with('.') || index.contains(&format!("`{name}{slash}`")),
+            "integration/README.md does not name {name}"
+        );
+    }
+}
+
 #[test]
 fn the_architecture_doc_lists_every_crate() {
     let map = text(&root().join("docs/ARCHITECTURE.md"));

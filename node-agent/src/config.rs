@@ -66,7 +66,7 @@ pub struct AgentConfig {
     pub labels: BTreeMap<String, String>,
     /// Taints of the Node, set on registration.
     pub taints: Vec<Taint>,
-    /// Version that the Node reports as `kubeletVersion`, such as `v1.37.2+trierarch.0.1.0`.
+    /// Version that the Node reports as `kubeletVersion`, such as `v1.37.2+trierarch.0.4.0.82584c5c`.
     pub version: String,
     /// `spec.providerID` of the Node.
     pub provider_id: Option<String>,
@@ -127,7 +127,7 @@ impl AgentConfig {
             heartbeat: Duration::from_secs(1),
             labels: BTreeMap::new(),
             taints: Vec::new(),
-            version: concat!("v1.37.2+trierarch.", env!("CARGO_PKG_VERSION")).to_owned(),
+            version: trierarch_api::release::kubernetes_version(),
             provider_id: None,
             pod_manifest_path: None,
             system_log_dir: None,
@@ -146,7 +146,7 @@ impl AgentConfig {
 
     /// Returns the container runtime version that the Node reports.
     pub fn runtime_version() -> String {
-        concat!("trierarch://", env!("CARGO_PKG_VERSION")).to_owned()
+        format!("trierarch://{}", trierarch_api::release::version())
     }
 }
 

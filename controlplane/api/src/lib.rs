@@ -28,6 +28,7 @@ mod model;
 pub mod openapi;
 mod patch;
 mod pki;
+pub mod release;
 mod values;
 
 // The folders are private: other crates import these modules from the root.
@@ -56,5 +57,6 @@ pub use values::{
     binary, duration, formats, json, json_text, matching, meter, names, problem, quantity, schedule, selector,
 };
 
-/// The Kubernetes version that this API implements, as reported by `/version` and in OpenAPI documents.
+/// The Kubernetes version that this API implements, as reported in OpenAPI documents.
+/// [`release::kubernetes_version`] adds the Git commit.
 pub const VERSION: &str = concat!("v1.37.2+trierarch.", env!("CARGO_PKG_VERSION"));

@@ -72,6 +72,8 @@ struct NamedStatus<'a> {
     #[serde(flatten)]
     status: trierarch_raft::Status,
     name: Option<&'a str>,
+    /// The version of the master's program.
+    version: &'a str,
     /// The shortest of the last three syncs of the log.
     recent_log_sync_ms: u64,
 }
@@ -80,6 +82,7 @@ async fn status(api: web::Data<RaftApi>) -> HttpResponse {
     HttpResponse::Ok().json(NamedStatus {
         status: api.store.status(),
         name: api.name.as_deref(),
+        version: trierarch_api::release::version(),
         recent_log_sync_ms: api.store.recent_log_sync().as_millis().try_into().unwrap_or(u64::MAX),
     })
 }

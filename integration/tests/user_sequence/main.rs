@@ -27,7 +27,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use trierarch_integration::cluster::{Cluster, fail};
+use trierarch_integration::cluster::{Cluster, fail, succeed};
 use trierarch_integration::steps::Steps;
 use trierarch_integration::traces::HostResources;
 use trierarch_integration::traffic::Traffic;
@@ -185,6 +185,19 @@ fn two_nodes_are_ready(cluster: &Cluster) -> Result<()> {
     ] {
         ensure!(table.contains(part), "{part} is missing in\n{table}");
     }
+    versions_agree(cluster, &table)
+}
+
+/// Checks that the nodes, the API server and every master report the version that `--version` prints.
+fn versions_agree(cluster: &Cluster, nodes: &str) -> Result<()> {
+    let printed = succeed(&mut cluster.trierarch(&["--version"]))?;
+    let version = printed.trim().trim_start_matches("trierarch ");
+    let build_metadata = format!("+trierarch.{}", version.replace('+', "."));
+    ensure!(nodes.matches(&build_metadata).count() == 2, "{printed}{nodes}");
+    let server = cluster.kubectl(&["get", "--raw", "/version"])?;
+    ensure!(server.contains(&build_metadata), "{printed}{server}");
+    let masters = succeed(&mut cluster.trierarch(&["raft", "status"]))?;
+    ensure!(masters.matches(version).count() == 3, "{printed}{masters}");
     Ok(())
 }
 

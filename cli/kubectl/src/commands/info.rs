@@ -172,7 +172,7 @@ fn client_version() -> Value {
         .trim_start_matches('v')
         .split_once('.')
         .unwrap_or(("1", "37"));
-    json!({"major": major, "minor": minor.split('.').next().unwrap_or_default(), "gitVersion": trierarch_api::VERSION, "gitTreeState": "clean",
+    json!({"major": major, "minor": minor.split('.').next().unwrap_or_default(), "gitVersion": trierarch_api::release::kubernetes_version(), "gitTreeState": "clean",
         "compiler": "rustc", "platform": format!("linux/{}", std::env::consts::ARCH.replace("x86_64", "amd64").replace("aarch64", "arm64"))})
 }
 
@@ -194,7 +194,10 @@ pub async fn version(session: Option<&Session>, args: VersionArgs) -> anyhow::Re
         Some("yaml") => emit(&yaml::text(&versions))?,
         Some(_) => bail!("--output must be 'yaml' or 'json'"),
         None => {
-            line(format!("Client Version: {}", trierarch_api::VERSION))?;
+            line(format!(
+                "Client Version: {}",
+                trierarch_api::release::kubernetes_version()
+            ))?;
             if let Some(version) = versions["serverVersion"]["gitVersion"].as_str() {
                 line(format!("Server Version: {version}"))?;
             }

@@ -69,10 +69,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 
 fn host_entries(data_dir: &Path) -> Vec<Entry> {
     let file = |name: String, path: &Path| (name, std::fs::read(path).map_err(Into::into));
-    let mut entries = vec![(
-        "version".to_owned(),
-        Ok(concat!(env!("CARGO_PKG_VERSION"), "\n").into()),
-    )];
+    let mut entries = vec![("version".to_owned(), Ok(format!("{}\n", crate::VERSION).into()))];
     entries.extend(
         ["version", "meminfo", "loadavg", "cgroups", "net/route"]
             .map(|name| file(format!("proc/{name}"), &Path::new("/proc").join(name))),

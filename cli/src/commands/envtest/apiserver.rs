@@ -29,7 +29,7 @@ const FIXED_PLUGINS: &str = "NamespaceLifecycle LimitRanger ResourceQuota Priori
 
 /// Stands in for kube-apiserver in `trierarch envtest`.
 #[derive(clap::Parser)]
-#[command(version, args_override_self = true)]
+#[command(version = crate::VERSION, args_override_self = true)]
 struct Flags {
     #[command(flatten)]
     components: Components,

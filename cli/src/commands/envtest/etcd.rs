@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Stands in for etcd in `trierarch envtest`. It does not serve etcd's API.
 #[derive(clap::Parser)]
-#[command(version, args_override_self = true)]
+#[command(version = crate::VERSION, args_override_self = true)]
 struct Flags {
     /// Directory for the API server's store
     #[arg(long)]

@@ -42,13 +42,13 @@ fn show(rows: &[(String, Result<Value, Error>)], output: &str) -> anyhow::Result
         return Ok(());
     }
     println!(
-        "{:<8}{:<11}{:>6}{:>8}{:>10}{:>11}{:>10}{:>11}",
+        "{:<8}{:<11}{:>6}{:>8}{:>10}{:>11}{:>10}{:>11}  VERSION",
         "MASTER", "ROLE", "TERM", "LEADER", "LAST LOG", "COMMITTED", "APPLIED", "REVISION"
     );
     for (name, status) in rows {
         match status {
             Ok(status) => println!(
-                "{:<8}{:<11}{:>6}{:>8}{:>10}{:>11}{:>10}{:>11}",
+                "{:<8}{:<11}{:>6}{:>8}{:>10}{:>11}{:>10}{:>11}  {}",
                 name,
                 status["role"].as_str().unwrap_or_default(),
                 number(&status["term"]),
@@ -58,7 +58,9 @@ fn show(rows: &[(String, Result<Value, Error>)], output: &str) -> anyhow::Result
                 number(&status["last_log"]),
                 number(&status["committed"]),
                 number(&status["applied"]),
-                number(&status["revision"])
+                number(&status["revision"]),
+                // Releases before 0.4 report no version.
+                escaped(status["version"].as_str().unwrap_or("-"))
             ),
             Err(error) => println!("{name:<8}{}", escaped(&error.to_string())),
         }

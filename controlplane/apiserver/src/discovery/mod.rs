@@ -12,7 +12,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 use trierarch_api::custom::definition::version_rank;
-use trierarch_api::{ApiError, Kind, Scope, Subresource, Verb};
+use trierarch_api::{ApiError, Kind, Scope, Subresource, Verb, release};
 
 use crate::aggregation::documents;
 use crate::apiserver::ApiServer;
@@ -21,7 +21,7 @@ use crate::message::call::{ApiResponse, AuthorizedRequest};
 use crate::message::negotiate;
 use crate::pipeline::encode;
 
-/// The version reported to clients. Tools compare its prefix.
+/// The beginning of the version that is reported to clients. [`release::kubernetes_version`] returns all of it.
 pub const GIT_VERSION: &str = "v1.37.2+trierarch";
 
 /// The groups in order of preference. Other groups follow, sorted by name.
@@ -55,8 +55,8 @@ pub(crate) fn version() -> ApiResponse {
         "emulationMinor": "37",
         "minCompatibilityMajor": "1",
         "minCompatibilityMinor": "36",
-        "gitVersion": GIT_VERSION,
-        "gitCommit": "",
+        "gitVersion": release::kubernetes_version(),
+        "gitCommit": release::commit().unwrap_or_default(),
         "gitTreeState": "clean",
         "buildDate": "1970-01-01T00:00:00Z",
         "goVersion": "rust",

@@ -234,7 +234,7 @@ impl Metrics {
                 "Whether this master cannot serve current data.",
             )
             .set(server.staleness.is_stale());
-        trierarch_metrics::process::collect(&mut scrape, crate::discovery::GIT_VERSION);
+        trierarch_metrics::process::collect(&mut scrape, &trierarch_api::release::kubernetes_version());
         let sources: Vec<_> = self.sources.lock().iter().filter_map(Weak::upgrade).collect();
         for source in sources {
             source(&mut scrape);

@@ -1,4 +1,4 @@
-//! Parses the patterns that Go rejects but version 0.1.0 accepted, such as `a{1001}` or `\p{Alphabetic}`. Stored
+//! Parses the patterns that Go rejects but release 0.2 accepted, such as `a{1001}` or `\p{Alphabetic}`. Stored
 //! schemas and expressions may contain them.
 
 use regex_syntax::ParserBuilder;

@@ -36,7 +36,7 @@ static CACHE: Mutex<Cache> = Mutex::new(Cache::new());
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Syntax {
     Go,
-    /// Go's syntax, or else that of version 0.1.0. The older syntax is parsed without a limit on the work, so this is
+    /// Go's syntax, or else that of release 0.2. The older syntax is parsed without a limit on the work, so this is
     /// only for patterns that are written in a schema or an expression, and never for those in an object.
     Stored,
 }
