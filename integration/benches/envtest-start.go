@@ -1,4 +1,4 @@
-// Measures how long the assets in KUBEBUILDER_ASSETS take to start and stop. integration/envtest runs it.
+// Measures how long the assets in KUBEBUILDER_ASSETS take to start and stop. integration/suites/envtest runs it.
 package main
 
 import (

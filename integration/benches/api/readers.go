@@ -133,7 +133,7 @@ func (s *server) reaction() []float64 {
 	return []float64{ms(took)}
 }
 
-// integration/dist selects rows by the first word of their titles.
+// integration/release/dist selects rows by the first word of their titles.
 const idleTitle = "10,000 idle watchers, before any load: added heap, MiB"
 
 func readers(idle map[*server][]float64) {

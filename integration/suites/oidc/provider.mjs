@@ -1,4 +1,4 @@
-// An OpenID Connect provider for integration/oidc/run, built on the package oidc-provider.
+// An OpenID Connect provider for integration/suites/oidc/run, built on the package oidc-provider.
 //
 //   node provider.mjs serve PORT          serves with a new RSA key, using provider.crt and provider.key
 //   node provider.mjs login PORT ACCOUNT  signs in with the authorization code flow and prints the ID token

@@ -1,6 +1,6 @@
 # Prometheus discovers and scrapes the masters and agents, and evaluates the rules and queries in docs/monitoring.
 
-monitoring=$here/../../docs/monitoring
+monitoring=$here/../../../docs/monitoring
 
 fetch_prometheus() {
   need apt-get dpkg-deb

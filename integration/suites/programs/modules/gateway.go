@@ -1,6 +1,6 @@
 //go:build tools
 
-// Package programs keeps the dependencies of integration/gateway-conformance in go.mod.
+// Package programs keeps the dependencies of integration/suites/gateway-conformance in go.mod.
 package programs
 
 import (
