@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use trierarch_api::ApiError;
 use trierarch_client::join::AUTHORITY_PATH;
 use trierarch_client::{Client, Config, Error, JoinToken, Request, fetch_authority};
+use trierarch_primitives::backoff;
 use trierarch_raft::{Cause, Committed, Guard, Member, MemberRole, NodeId, Op, Store, StoreError, Txn, TxnId, View};
 
 pub use crate::deprecated::join::*;
@@ -210,7 +211,7 @@ async fn retry_while_unavailable<T, F: Future<Output = Result<T, Error>>>(
             tracing::warn!(%error, "Still waiting for a master");
         }
         tokio::time::sleep(backoff).await;
-        backoff = (backoff * 2).min(Duration::from_secs(1));
+        backoff = backoff::doubled(backoff, Duration::from_secs(1));
     }
 }
 

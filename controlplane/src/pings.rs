@@ -11,17 +11,16 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use futures::future::OptionFuture;
-use tokio::io::AsyncWriteExt as _;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 use trierarch_api::ping;
 use trierarch_apiserver::ApiServer;
 use trierarch_apiserver::proxy::agent::{self, Endpoint};
-use trierarch_apiserver::proxy::io::read_head;
 use trierarch_controllers::Cluster;
 use trierarch_controllers::node_lifecycle::NodeLiveness;
 use trierarch_controllers::resources::NODES;
+use trierarch_transport::upgrade;
 
 /// The time without a reply after which a connection is closed.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -116,21 +115,12 @@ pub(crate) async fn ping_nodes(
 
 async fn connect(server: &ApiServer, node: &Endpoint) -> anyhow::Result<Stream> {
     let mut stream = agent::connect(server, node).await?;
-    stream
-        .write_all(
-            format!(
-                "GET /ping HTTP/1.1\r\nHost: node\r\nConnection: upgrade\r\nUpgrade: {}\r\n\r\n",
-                ping::PROTOCOL
-            )
-            .as_bytes(),
-        )
-        .await?;
-    stream.flush().await?;
-    let (_, head) = tokio::time::timeout(UPGRADE_TIMEOUT, read_head(&mut stream))
-        .await??
+    let request = upgrade::switch_protocol(&mut stream, "node", "/ping", ping::PROTOCOL);
+    let response = tokio::time::timeout(UPGRADE_TIMEOUT, request)
+        .await?
         .context("the agent did not respond to the upgrade request")?;
     ensure!(
-        head.starts_with(b"HTTP/1.1 101"),
+        response.is_accepted,
         "the agent rejected the upgrade to the ping protocol"
     );
     let (tcp, tls) = stream.into_inner();

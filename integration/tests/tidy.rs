@@ -281,9 +281,11 @@ fn the_architecture_doc_lists_every_crate() {
 fn crates_depend_only_on_allowed_workspace_crates() {
     for (manifest, allowed) in [
         ("controlplane/tls/Cargo.toml", &[][..]),
+        ("controlplane/primitives/Cargo.toml", &[]),
+        ("controlplane/transport/Cargo.toml", &[]),
         ("controlplane/api/Cargo.toml", &["trierarch-tls"]),
         ("raft/Cargo.toml", &[]),
-        ("cli/console/Cargo.toml", &["trierarch-api", "trierarch-runtime"]),
+        ("cli/console/Cargo.toml", &["trierarch-api", "trierarch-primitives"]),
         (
             "cli/history/Cargo.toml",
             &["trierarch-api", "trierarch-client", "trierarch-console"],
@@ -295,21 +297,47 @@ fn crates_depend_only_on_allowed_workspace_crates() {
                 "trierarch-client",
                 "trierarch-console",
                 "trierarch-history",
-                "trierarch-images",
-                "trierarch-runtime",
+                "trierarch-primitives",
+                "trierarch-transport",
             ],
         ),
-        ("node-agent/runtime/Cargo.toml", &[]),
-        ("node-agent/network/Cargo.toml", &[]),
-        ("node-agent/images/Cargo.toml", &["trierarch-runtime", "trierarch-tls"]),
-        ("controlplane/client/Cargo.toml", &["trierarch-api", "trierarch-tls"]),
+        ("node-agent/runtime/Cargo.toml", &["trierarch-primitives"]),
+        ("node-agent/network/Cargo.toml", &["trierarch-primitives"]),
+        (
+            "node-agent/images/Cargo.toml",
+            &[
+                "trierarch-primitives",
+                "trierarch-runtime",
+                "trierarch-tls",
+                "trierarch-transport",
+            ],
+        ),
+        (
+            "controlplane/client/Cargo.toml",
+            &[
+                "trierarch-api",
+                "trierarch-primitives",
+                "trierarch-tls",
+                "trierarch-transport",
+            ],
+        ),
         (
             "controlplane/scheduler/Cargo.toml",
-            &["trierarch-api", "trierarch-controllers", "trierarch-metrics"],
+            &[
+                "trierarch-api",
+                "trierarch-controllers",
+                "trierarch-metrics",
+                "trierarch-primitives",
+            ],
         ),
         (
             "controlplane/controllers/Cargo.toml",
-            &["trierarch-api", "trierarch-gateway", "trierarch-metrics"],
+            &[
+                "trierarch-api",
+                "trierarch-gateway",
+                "trierarch-metrics",
+                "trierarch-primitives",
+            ],
         ),
         ("controlplane/metrics/Cargo.toml", &[]),
         (
@@ -318,8 +346,10 @@ fn crates_depend_only_on_allowed_workspace_crates() {
                 "trierarch-api",
                 "trierarch-gateway",
                 "trierarch-metrics",
+                "trierarch-primitives",
                 "trierarch-raft",
                 "trierarch-tls",
+                "trierarch-transport",
             ],
         ),
     ] {

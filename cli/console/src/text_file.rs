@@ -10,5 +10,5 @@ pub fn read(path: impl AsRef<Path>) -> io::Result<String> {
 pub fn read_from(mut source: impl Read) -> io::Result<String> {
     let mut bytes = Vec::new();
     source.read_to_end(&mut bytes)?;
-    trierarch_runtime::text::decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+    trierarch_primitives::text::decode(&bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
 }

@@ -68,7 +68,7 @@ pub fn connect(globals: &Globals) -> anyhow::Result<Connection> {
             .cluster
             .proxy_url
             .take()
-            .or_else(|| trierarch_images::proxy_for(&entry.cluster.server));
+            .or_else(|| trierarch_transport::proxies::proxy_for(&entry.cluster.server));
     }
     // Fail at once if the token file is missing. Unlike a cluster component, a command does not wait for it to appear.
     if let Some(kubeconfig::User {

@@ -2,7 +2,7 @@
 //! place and saves a PersistentVolume for each in `volumes.json`. The next `up` creates these objects, each reserved
 //! for a claim of the old name.
 
-use std::io::{ErrorKind, Write as _};
+use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::Context as _;
@@ -11,6 +11,7 @@ use trierarch_api::Reason;
 use trierarch_api::json::at;
 use trierarch_api::volumes::{built_in_node, remover};
 use trierarch_client::kubeconfig;
+use trierarch_primitives::atomic_file::{self, Durability, Mode};
 
 use super::topology::Topology;
 
@@ -46,16 +47,16 @@ pub async fn save(topology: &Topology) -> anyhow::Result<usize> {
         .filter(|old| volumes.iter().all(|new| name(new) != name(old)))
         .collect();
     volumes.extend(earlier);
-    let write = || -> anyhow::Result<()> {
-        let mut file = tempfile::Builder::new()
-            .prefix(VOLUMES_FILE)
-            .tempfile_in(&topology.data_dir)?;
-        file.write_all(&serde_json::to_vec_pretty(&volumes)?)?;
-        file.as_file().sync_all()?;
-        file.persist(topology.data_dir.join(VOLUMES_FILE))?;
-        Ok(std::fs::File::open(&topology.data_dir)?.sync_all()?)
-    };
-    write().with_context(|| format!("cannot write {VOLUMES_FILE} in {}", topology.data_dir.display()))?;
+    let path = topology.data_dir.join(VOLUMES_FILE);
+    let bytes = serde_json::to_vec_pretty(&volumes)?;
+    atomic_file::write_via(
+        &path.with_added_extension("new"),
+        &path,
+        &bytes,
+        Mode::OwnerOnly,
+        Durability::Synced,
+    )
+    .with_context(|| format!("cannot write {VOLUMES_FILE} in {}", topology.data_dir.display()))?;
     Ok(volumes.len())
 }
 

@@ -23,6 +23,7 @@ use tokio::time::Instant;
 use trierarch_network::bridge::Bridge;
 use trierarch_network::dns::relay::Relay;
 use trierarch_network::{NetnsRef, firewall, netns};
+use trierarch_primitives::backoff;
 
 use super::aside::mounts_below;
 use super::forward::{Forwarder, Master};
@@ -156,9 +157,7 @@ struct StopRequest {
 
 /// Returns the restart delay for a master that has exited soon after starting `early_exits` times.
 fn restart_delay(early_exits: u32) -> Duration {
-    RESTART_DELAY
-        .saturating_mul(2_u32.saturating_pow(early_exits))
-        .min(RESTART_DELAY_MAX)
+    backoff::exponential(RESTART_DELAY, early_exits, RESTART_DELAY_MAX)
 }
 
 /// Runs a cluster until a command or signal stops it. `ready` is called once every component has been started.

@@ -12,6 +12,7 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
+use trierarch_primitives::backoff;
 
 /// A line that has not occurred for this long belongs to a new fault.
 const QUIET_MIN: Duration = Duration::from_secs(20);
@@ -68,7 +69,7 @@ impl Runs {
         if now - run.written_at < run.interval {
             return Action::Omit;
         }
-        run.interval = (run.interval * 2).min(INTERVAL_MAX);
+        run.interval = backoff::doubled(run.interval, INTERVAL_MAX);
         let since = now - std::mem::replace(&mut run.written_at, now);
         Action::Summarise(std::mem::take(&mut run.count), since)
     }

@@ -10,6 +10,7 @@ use anyhow::{Context as _, bail};
 use serde::{Deserialize, Serialize};
 use trierarch_network::bridge::{Attachment, Bridge};
 use trierarch_network::{Cidr, HostPort, NetnsRef, Protocol, firewall, surroundings};
+use trierarch_primitives::atomic_file::{self, Durability, Mode};
 
 use super::options::format_port;
 
@@ -119,9 +120,8 @@ impl LockedAllocations {
     }
 
     fn save(&self) -> anyhow::Result<()> {
-        let new = self.path.with_extension("new");
-        std::fs::write(&new, serde_json::to_vec(&self.allocations)?)
-            .and_then(|()| std::fs::rename(&new, &self.path))
+        let bytes = serde_json::to_vec(&self.allocations)?;
+        atomic_file::write(&self.path, &bytes, Mode::Umask, Durability::Unsynced)
             .with_context(|| format!("cannot write {}", self.path.display()))
     }
 }

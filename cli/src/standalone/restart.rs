@@ -5,6 +5,7 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
+use trierarch_primitives::backoff;
 
 const BACKOFF_INITIAL: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
@@ -66,7 +67,7 @@ pub fn delay(policy: Policy, history: &History, (code, run_time): (i32, Duration
         if run_time >= BACKOFF_RESET_AFTER {
             BACKOFF_INITIAL
         } else {
-            (history.pause * 2).clamp(BACKOFF_INITIAL, BACKOFF_MAX)
+            backoff::doubled(history.pause, BACKOFF_MAX).max(BACKOFF_INITIAL)
         }
     })
 }

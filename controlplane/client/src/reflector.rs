@@ -13,6 +13,7 @@ use serde_json::Value;
 use tokio::sync::watch as signal;
 use trierarch_api::Reason;
 use trierarch_api::json_text::ListText;
+use trierarch_primitives::backoff;
 
 use crate::client::{Client, Error, Request};
 use crate::failover::Choice;
@@ -227,7 +228,7 @@ async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
                 tokio::join!(client.failover().outage_ended(), tokio::time::sleep(MAX_BACKOFF));
             };
             let _paused = tokio::time::timeout(pause, masters_are_back).await;
-            backoff = (backoff * 2).min(backoff_max);
+            backoff = backoff::doubled(backoff, backoff_max);
         }
     }
 }

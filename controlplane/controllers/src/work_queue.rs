@@ -6,6 +6,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use trierarch_api::ObjectKey;
 use trierarch_metrics::{Buckets, Scrape};
+use trierarch_primitives::backoff;
 
 const BACKOFF_FIRST: Duration = Duration::from_millis(5);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
@@ -79,9 +80,7 @@ impl WorkQueue {
     /// Queues a key after a delay that doubles with each consecutive failure.
     pub fn add_backed_off(&mut self, key: ObjectKey, now: Timestamp) {
         let failures = self.failures.entry(key.clone()).or_default();
-        let delay = BACKOFF_FIRST
-            .saturating_mul(1_u32 << (*failures).min(20))
-            .min(BACKOFF_MAX);
+        let delay = backoff::exponential(BACKOFF_FIRST, *failures, BACKOFF_MAX);
         *failures = failures.saturating_add(1);
         self.add_at(key, now.saturating_add(delay).unwrap_or(now));
     }
@@ -92,7 +91,7 @@ impl WorkQueue {
         let min_delay = if delay.is_some_and(|delay| delay < SHORT_DELAY) {
             let count = self.short_delays.entry(key.clone()).or_default();
             *count = count.saturating_add(1);
-            Duration::from_millis(1 << (*count - 1).min(20)).min(THROTTLED_MAX)
+            backoff::exponential(Duration::from_millis(1), *count - 1, THROTTLED_MAX)
         } else {
             self.short_delays.remove(key);
             Duration::ZERO

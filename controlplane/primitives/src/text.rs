@@ -54,6 +54,8 @@ fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, TextError> {
 
 #[cfg(test)]
 mod tests {
+    use proptest::prelude::*;
+
     use super::*;
 
     fn utf16_of(text: &str, bom: [u8; 2], bytes: fn(u16) -> [u8; 2]) -> Vec<u8> {
@@ -81,5 +83,14 @@ mod tests {
         assert_eq!(decode(b"\xff\xfea"), Err(TextError::Utf16));
         assert_eq!(decode(b"\xff\xfe\x00\xd8a\x00"), Err(TextError::Utf16));
         assert_eq!(decode(b"one\ntwo\nM\xfcller\n"), Err(TextError::Utf8 { line: 3 }));
+    }
+
+    proptest! {
+        #[test]
+        fn decoding_reverses_each_encoding(text in "[^\\x00]*") {
+            prop_assert_eq!(decode(&[b"\xef\xbb\xbf", text.as_bytes()].concat()), Ok(text.clone()));
+            prop_assert_eq!(decode(&utf16_of(&text, [0xff, 0xfe], u16::to_le_bytes)), Ok(text.clone()));
+            prop_assert_eq!(decode(&utf16_of(&text, [0xfe, 0xff], u16::to_be_bytes)), Ok(text));
+        }
     }
 }

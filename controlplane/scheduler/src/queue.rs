@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use trierarch_primitives::backoff;
 
 pub use crate::deprecated::queue::*;
 use crate::filters::Refusal;
@@ -305,9 +306,7 @@ impl Queue {
     fn retry(&mut self, uid: &str, now: Timestamp) {
         self.remove_from_subqueue(uid);
         let Some(entry) = self.entries.get_mut(uid) else { return };
-        let delay = BACKOFF_FIRST
-            .saturating_mul(1 << entry.attempts.saturating_sub(1).min(10))
-            .min(BACKOFF_MAX);
+        let delay = backoff::exponential(BACKOFF_FIRST, entry.attempts.saturating_sub(1), BACKOFF_MAX);
         let at = entry.tried_at.saturating_add(delay).unwrap_or(now);
         if at <= now {
             self.activate(uid);

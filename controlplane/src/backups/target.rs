@@ -12,6 +12,7 @@ use object_store::aws::AmazonS3Builder;
 use object_store::path::Path as Key;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _};
 use tokio::task::spawn_blocking;
+use trierarch_primitives::atomic_file::{self, Durability};
 use trierarch_raft::backup::Backup;
 
 use super::plan;
@@ -162,14 +163,10 @@ fn write(directory: &Path, name: &str, mut backup: Backup) -> io::Result<()> {
         backup.header().cluster_id,
         backup.header().node_id
     ));
-    let mut file = create(&partial)?;
-    let written = backup
-        .try_for_each(|chunk| file.write_all(&chunk?))
-        .and_then(|()| file.sync_all());
-    written
-        .and_then(|()| fs::rename(&partial, directory.join(name)))
-        .inspect_err(|_| drop(fs::remove_file(&partial)))?;
-    fs::File::open(directory)?.sync_all()
+    let file = create(&partial)?;
+    atomic_file::fill_and_rename(file, &partial, &directory.join(name), Durability::Synced, &mut |file| {
+        backup.try_for_each(|chunk| file.write_all(&chunk?))
+    })
 }
 
 async fn send(upload: &mut dyn MultipartUpload, backup: Backup) -> anyhow::Result<()> {

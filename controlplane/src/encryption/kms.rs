@@ -9,9 +9,8 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
+use trierarch_transport::grpc;
 
 /// The size limit of a response. Kubernetes allows 32 KiB of annotations, and 1 KiB each for a key and its ID.
 const RESPONSE_BYTES_MAX: usize = 40 << 10;
@@ -135,24 +134,8 @@ impl Plugin {
     }
 
     async fn exchange(&self, method: &str, message: Vec<u8>) -> anyhow::Result<Bytes> {
-        let stream = TokioIo::new(tokio::net::UnixStream::connect(&self.socket).await?);
-        let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream).await?;
-        tokio::spawn(connection);
-        let frame = [&[0], &u32::try_from(message.len())?.to_be_bytes()[..], &message].concat();
-        let request = http::Request::post(format!("http://localhost/v2.KeyManagementService/{method}"))
-            .header("content-type", "application/grpc")
-            .header("te", "trailers")
-            .body(Full::new(Bytes::from(frame)))?;
-        let (head, body) = sender.send_request(request).await?.into_parts();
-        let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await;
-        let body = body.map_err(anyhow::Error::from_boxed)?;
-        let [code, description] = ["grpc-status", "grpc-message"].map(|name| {
-            let value = body.trailers().unwrap_or(&head.headers).get(name);
-            value.and_then(|text| text.to_str().ok()).unwrap_or_default()
-        });
-        ensure!(code == "0", "rpc error: code = {code} desc = {description}");
-        let frame = body.to_bytes();
-        ensure!(frame.len() >= 5 && frame[0] == 0, "the response is empty or compressed");
-        Ok(frame.slice(5..))
+        let stream = Box::new(tokio::net::UnixStream::connect(&self.socket).await?);
+        let method = format!("v2.KeyManagementService/{method}");
+        Ok(grpc::call(stream, "localhost", &method, &message, RESPONSE_BYTES_MAX).await?)
     }
 }

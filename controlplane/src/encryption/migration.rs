@@ -10,6 +10,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use trierarch_apiserver::clock::Deadline;
 use trierarch_apiserver::storage::encryption::envelope::key_id;
 use trierarch_apiserver::storage::encryption::keyring::{Keyring, Phase};
+use trierarch_primitives::backoff;
 use trierarch_raft::{Durability, Record, View, WatchError};
 
 use super::plan::{self, Step};
@@ -49,7 +50,7 @@ impl Encryption {
                         .cipher
                         .outage()
                         .map_or(backoff, |_| backoff.min(OUTAGE_RETRY_DELAY));
-                    backoff = CHECK_INTERVAL.min(backoff * 2);
+                    backoff = backoff::doubled(backoff, CHECK_INTERVAL);
                     (Some(pause), Some(format!("{error:#}")))
                 }
             };

@@ -17,6 +17,7 @@ use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use tokio::sync::watch;
 use trierarch_client::trust::{ClientAuth, Trust};
+use trierarch_primitives::atomic_file::{self, Durability, Mode};
 use trierarch_raft::PeerTls;
 
 use super::authority::{LEAF_LIFETIME, Leaf, LeafRequest, Usage};
@@ -389,24 +390,10 @@ pub fn save_bundle(data_dir: &Path, bundle: &Bundle) -> Result<(), PkiError> {
 /// # Errors
 /// Returns any I/O error from the file system.
 pub fn write_private(path: &Path, content: &[u8]) -> std::io::Result<()> {
-    use std::io::Write as _;
-    use std::os::unix::fs::OpenOptionsExt as _;
     if let Some(folder) = path.parent() {
         std::fs::create_dir_all(folder)?;
     }
-    let temporary = path.with_extension("new");
-    let mut file = std::fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)?;
-    file.write_all(content)?;
-    file.sync_all()?;
-    std::fs::rename(&temporary, path)?;
-    // Syncs the directory. Otherwise a power failure could bring back the old file, or leave none.
-    path.parent()
-        .map_or(Ok(()), |folder| std::fs::File::open(folder)?.sync_all())
+    atomic_file::write(path, content, Mode::OwnerOnly, Durability::Synced)
 }
 
 #[cfg(test)]

@@ -29,6 +29,7 @@ use serde_json::json;
 use tokio::time::{MissedTickBehavior, interval};
 use trierarch_apiserver::{ApiServer, User};
 use trierarch_images::{Claim, Digest, Image, Progress, PullError, Reference, RegistryOptions, Store, StoreError};
+use trierarch_primitives::backoff;
 use trierarch_raft::{Cause, Committed, Guard, Member, MemberRole, Op, Txn, TxnId, View, WatchError};
 
 use self::agreed::Entry;
@@ -511,7 +512,7 @@ impl Replication {
                             () = tokio::time::sleep(backoff) => {}
                             () = self.content_missing.notified() => {}
                         }
-                        backoff = (backoff * 2).min(REPAIR_INTERVAL);
+                        backoff = backoff::doubled(backoff, REPAIR_INTERVAL);
                     }
                 }
             }

@@ -4,11 +4,11 @@
 
 use std::net::IpAddr;
 
-use reqwest::Url;
+use url::Url;
 
 /// The proxy settings from the environment.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Proxies {
+pub struct Proxies {
     http: Option<Url>,
     https: Option<Url>,
     no_proxy: Vec<NoProxyEntry>,
@@ -33,7 +33,7 @@ enum HostPattern {
 
 impl Proxies {
     /// Reads the settings from this process's environment.
-    pub(crate) fn from_environment() -> Self {
+    pub fn from_environment() -> Self {
         Self::from_variables(|name| std::env::var(name).ok())
     }
 
@@ -56,7 +56,7 @@ impl Proxies {
     }
 
     /// Returns the proxy for a request to `url`, if any.
-    pub(crate) fn for_url(&self, url: &Url) -> Option<Url> {
+    pub fn for_url(&self, url: &Url) -> Option<Url> {
         let host = url
             .host_str()?
             .trim_matches(['[', ']'])

@@ -5,10 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use bytes::{Buf as _, BytesMut};
-use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, ReadBuf};
-
-/// The maximum size of the HTTP head in an agent's response to `CONNECT`.
-pub const HEAD_BYTES_MAX: usize = 64 * 1024;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A connection that replays buffered bytes before it reads from the inner connection.
 pub struct Rewound<T> {
@@ -61,36 +58,12 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Rewound<T> {
     }
 }
 
-/// Reads until an HTTP head is complete, and returns the length of the head and all bytes read. Returns `None` if the
-/// peer closes the connection without sending anything.
-///
-/// # Errors
-/// Returns an error if reading fails or the head is too long or truncated.
-pub async fn read_head<T: AsyncRead + Unpin>(io: &mut T) -> io::Result<Option<(usize, BytesMut)>> {
-    let mut buffer = BytesMut::with_capacity(4096);
-    loop {
-        if let Some(end) = memchr::memmem::find(&buffer, b"\r\n\r\n") {
-            return Ok(Some((end + 4, buffer)));
-        }
-        if buffer.len() >= HEAD_BYTES_MAX {
-            return Err(io::Error::new(
-                io::ErrorKind::InvalidData,
-                "the HTTP response head is too long",
-            ));
-        }
-        if io.read_buf(&mut buffer).await? == 0 {
-            return if buffer.is_empty() {
-                Ok(None)
-            } else {
-                Err(io::ErrorKind::UnexpectedEof.into())
-            };
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use tokio::io::AsyncReadExt as _;
+
     use super::*;
+    use crate::upgrade::read_head;
 
     #[tokio::test]
     async fn a_head_is_read_and_replayed() {

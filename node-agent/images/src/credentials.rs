@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde::Deserialize;
-use trierarch_runtime::text;
+use trierarch_primitives::text;
 
 use crate::auth::{Auth, Entry};
 use crate::build::glob::Glob;

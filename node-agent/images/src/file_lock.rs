@@ -4,6 +4,8 @@ use std::fs::{File, TryLockError};
 use std::io;
 use std::time::Duration;
 
+use trierarch_primitives::backoff;
+
 /// The limit for locks that are held only while a few files are changed or unused content is removed.
 pub(crate) const STORE_LIMIT: Duration = Duration::from_secs(300);
 /// The limit for the lock that is held while a layer is extracted.
@@ -26,7 +28,8 @@ pub(crate) fn acquire(file: &File, try_lock: fn(&File) -> Result<(), TryLockErro
         }
         #[expect(clippy::disallowed_methods, reason = "flock has no timeout, and cannot be polled")]
         std::thread::sleep(pause);
-        (waited, pause) = (waited + pause, PAUSE_MAX.min(pause * 2));
+        waited += pause;
+        pause = backoff::doubled(pause, PAUSE_MAX);
     }
 }
 

@@ -34,7 +34,6 @@ mod login;
 mod oci_json;
 mod platform;
 mod progress;
-mod proxies;
 mod pull;
 mod push;
 mod reference;
@@ -67,7 +66,6 @@ pub use lease::{Lease, Pin};
 pub use login::{LoginError, check_login, check_login_with};
 pub use platform::Platform;
 pub use progress::{Event, Progress};
-pub use proxies::proxy_for;
 pub use pull::{PullError, fetch_content, pull};
 pub use push::{PushError, push};
 pub use reference::{DEFAULT_HOST, DEFAULT_TAG, Reference, ReferenceError};
@@ -78,6 +76,7 @@ pub use removal::Removed;
 pub use store::{Claim, Ingest, Store};
 /// Helpers for directories and files that only root can access. The store restricts access to its own files.
 pub use trierarch_runtime::private;
+pub use trierarch_transport::proxies::proxy_for;
 
 /// The maximum size of a manifest or index. Spec: distribution-spec, "Pushing Manifests".
 pub const MANIFEST_BYTES_MAX: u64 = 4 << 20;

@@ -5,12 +5,13 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use oci_spec::distribution;
+use trierarch_primitives::backoff;
 use trierarch_tls::{AnyServer, Verifier, pem};
+use trierarch_transport::proxies::Proxies;
 
 use crate::auth::Auth;
 use crate::credentials::Keychain;
 use crate::fetch::{Error, Purpose, Remote};
-use crate::proxies::Proxies;
 use crate::reference::Reference;
 use crate::registries::address::{Address, is_loopback};
 use crate::registries::settings::Tls;
@@ -320,7 +321,11 @@ pub(crate) fn classify(error: &Error) -> Failure {
 
 /// Returns the delay before the next attempt: 0.5 s, doubling up to 8 s.
 pub(crate) fn backoff(attempt: u32) -> Duration {
-    Duration::from_millis(500) * 2_u32.pow(attempt.saturating_sub(1).min(4))
+    backoff::exponential(
+        Duration::from_millis(500),
+        attempt.saturating_sub(1),
+        Duration::from_secs(8),
+    )
 }
 
 /// Installs the process-wide crypto provider that rustls needs, unless the program has already installed one.

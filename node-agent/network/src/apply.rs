@@ -8,6 +8,7 @@ use std::sync::Arc;
 use netlink_packet_route::address::AddressScope;
 use netlink_sys::protocols::NETLINK_ROUTE;
 use parking_lot::Mutex;
+use trierarch_primitives::atomic_file::{self, Durability, Mode};
 
 use crate::ipam::{IpamError, Record};
 use crate::link::{Link, Links, Route, VethPair, Vxlan};
@@ -785,9 +786,7 @@ impl Node {
             .map_err(std::io::Error::from)
             .and_then(|bytes| {
                 std::fs::create_dir_all(&self.config.state_dir)?;
-                let temporary_path = path.with_extension("new");
-                std::fs::write(&temporary_path, bytes)?;
-                std::fs::rename(&temporary_path, &path)
+                atomic_file::write(&path, &bytes, Mode::Umask, Durability::Unsynced)
             });
         written.map_err(|source| PodNetworkError::HostPorts { path, source })
     }

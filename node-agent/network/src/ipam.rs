@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use serde::{Deserialize, Serialize};
+use trierarch_primitives::atomic_file::{self, Durability, Mode};
 
 use crate::Cidr;
 
@@ -176,9 +177,7 @@ impl Record {
             fs::create_dir_all(folder).map_err(write_error)?;
         }
         let bytes = serde_json::to_vec(&self.ipam).map_err(|e| write_error(e.into()))?;
-        let temporary_path = self.path.with_extension("new");
-        fs::write(&temporary_path, bytes).map_err(write_error)?;
-        fs::rename(&temporary_path, &self.path).map_err(write_error)
+        atomic_file::write(&self.path, &bytes, Mode::Umask, Durability::Unsynced).map_err(write_error)
     }
 }
 

@@ -4,11 +4,12 @@
 //! mounts, which root creates. No function here depends on the umask.
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions};
-use std::io::{self, Write as _};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, chown};
 use std::path::Path;
 
 use nix::unistd::geteuid;
+use trierarch_primitives::atomic_file::{self, Durability, Mode};
 
 pub use crate::deprecated::private::*;
 
@@ -110,11 +111,8 @@ pub fn open(path: &Path, truncate: bool) -> io::Result<File> {
 /// # Errors
 /// Returns an error if the temporary `.new` file cannot be written or renamed.
 pub fn write(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut name = path.as_os_str().to_owned();
-    name.push(".new");
-    let temporary = Path::new(&name);
-    open(temporary, true)?.write_all(bytes)?;
-    fs::rename(temporary, path)
+    let temporary = path.with_added_extension("new");
+    atomic_file::write_via(&temporary, path, bytes, Mode::OwnerOnly, Durability::Unsynced)
 }
 
 /// Writes a world-readable file that is mounted into containers from below an owner-only directory. The file is changed
@@ -129,6 +127,8 @@ pub fn write_for_containers(path: &Path, bytes: &[u8]) -> io::Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::io::Write as _;
+
     use super::*;
 
     fn mode(path: &Path) -> u32 {

@@ -84,7 +84,7 @@ pub(super) fn read_directory(directory: &str) -> Vec<File> {
 }
 
 pub(super) fn parse(bytes: &[u8]) -> Result<Value> {
-    let text = trierarch_runtime::text::decode(bytes)?;
+    let text = trierarch_primitives::text::decode(bytes)?;
     let documents = serde_json::from_str(&text).map_or_else(|_| parse_yaml_documents(&text), |json| Ok(vec![json]))?;
     let mut spec = documents
         .into_iter()

@@ -1,7 +1,6 @@
 //! Shares the ledger between the parts of the agent, and keeps it on disk.
 
 use std::collections::BTreeMap;
-use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{fs, io};
@@ -10,7 +9,8 @@ use anyhow::{Context as _, Result, bail};
 use k8s_openapi::api::core::v1::PodStatus;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use trierarch_runtime::{ContainerState, ContainerStatus, Runtime, private};
+use trierarch_primitives::atomic_file::{self, Durability, Mode};
+use trierarch_runtime::{ContainerState, ContainerStatus, Runtime};
 
 use super::checkpoint;
 use super::ledger::Ledger;
@@ -82,22 +82,13 @@ impl Devices {
             let mut saved = this.saved.lock();
             let bytes = checkpoint::encode(&this.ledger.lock(), &this.boot_id);
             if *saved != bytes {
-                this.write(&path, &bytes)
+                atomic_file::write(&path, &bytes, Mode::OwnerOnly, Durability::Synced)
                     .with_context(|| format!("cannot write {}", path.display()))?;
                 *saved = bytes;
             }
             Ok(())
         })
         .await?
-    }
-
-    fn write(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
-        let temporary = path.with_extension("new");
-        let mut file = private::open(&temporary, true)?;
-        file.write_all(bytes)?;
-        file.sync_all()?;
-        fs::rename(temporary, path)?;
-        fs::File::open(&self.directory)?.sync_all()
     }
 
     /// Returns the capacity and the allocatable amount of each resource.

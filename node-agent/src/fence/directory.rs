@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 use trierarch_api::failover::Permit;
+use trierarch_primitives::atomic_file::{self, Durability, Mode};
 
 const WATCHDOG_LOCK: &str = "watchdog.lock";
 /// How long the watchdog may take to exit after its last pod has gone.
@@ -147,8 +148,8 @@ impl Fence {
     }
 
     pub(super) fn store_permit(&self, permit: &Permit) -> io::Result<()> {
-        fs::write(self.0.join("permit.new"), serde_json::to_vec(permit)?)?;
-        fs::rename(self.0.join("permit.new"), self.0.join("permit"))
+        let bytes = serde_json::to_vec(permit)?;
+        atomic_file::write(&self.0.join("permit"), &bytes, Mode::Umask, Durability::Unsynced)
     }
 
     /// Locks a file in the directory. Returns `None` if another process holds the lock.

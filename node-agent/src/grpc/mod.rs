@@ -2,7 +2,6 @@
 
 mod authority;
 pub(crate) mod client;
-mod frame;
 pub(crate) mod server;
 
 /// Declares protobuf messages. Fields count from 1 unless they have a tag.

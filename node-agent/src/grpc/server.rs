@@ -16,8 +16,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use percent_encoding::{CONTROLS, utf8_percent_encode};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::task::JoinSet;
+use trierarch_transport::grpc::frame;
 
-use super::{authority, frame};
+use super::authority;
 
 const CONNECTIONS_MAX: usize = 128;
 const CALLS_PER_CONNECTION_MAX: u32 = 8;
@@ -77,7 +78,7 @@ fn call(request: http::Request<Incoming>, handler: Handler) -> BoxFuture<'static
         let body = Limited::new(request.into_body(), REQUEST_BYTES_MAX).collect().await;
         let body = body.map_err(anyhow::Error::from_boxed)?.to_bytes();
         let message = frame::take(&mut body.into())?.context("the request is incomplete")?;
-        handler(&method, &message)?.as_deref().map(frame::encode).transpose()
+        Ok(handler(&method, &message)?.as_deref().map(frame::encode).transpose()?)
     })
 }
 

@@ -21,6 +21,8 @@ use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 use trierarch_api::Reason;
 use trierarch_client::{Client, ClientIdentity, Config, Error, JoinToken, Trust, fetch_authority, tls};
+use trierarch_primitives::atomic_file::{self, Durability, Mode};
+use trierarch_primitives::backoff;
 use x509_parser::extensions::GeneralName;
 
 use super::credentials::{AUTHORITIES_FILE, Credentials, MasterVerifier};
@@ -323,7 +325,7 @@ async fn log_outcome(name: &str, outcome: Result<(), BootstrapError>, pause: &mu
                 "Could not obtain a certificate, trying again"
             );
             tokio::time::sleep(*pause).await;
-            *pause = (*pause * 2).min(RETRY_PAUSE_MAX);
+            *pause = backoff::doubled(*pause, RETRY_PAUSE_MAX);
         }
     }
     outcome.is_ok()
@@ -467,7 +469,7 @@ where
             tracing::warn!(%error, "Still waiting for a master");
         }
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(Duration::from_secs(1));
+        pause = backoff::doubled(pause, Duration::from_secs(1));
     }
 }
 
@@ -683,24 +685,11 @@ fn save(pki_dir: &Path, name: &str, certificate: &str, key: &str) -> Result<(), 
 }
 
 pub(crate) fn write(path: &Path, text: &str) -> Result<(), BootstrapError> {
-    use std::io::Write as _;
-    use std::os::unix::fs::OpenOptionsExt as _;
-    let temporary = path.with_extension("new");
-    let written = std::fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(&temporary)
-        .and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()))
-        .and_then(|()| std::fs::rename(&temporary, path))
-        .and_then(|()| {
-            path.parent()
-                .map_or(Ok(()), |folder| std::fs::File::open(folder)?.sync_all())
-        });
-    written.map_err(|source| BootstrapError::File {
-        path: path.to_owned(),
-        source,
+    atomic_file::write(path, text.as_bytes(), Mode::OwnerOnly, Durability::Synced).map_err(|source| {
+        BootstrapError::File {
+            path: path.to_owned(),
+            source,
+        }
     })
 }
 

@@ -15,6 +15,7 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::watch;
 use trierarch_client::{Client, Reflector};
 use trierarch_network::Cidr;
+use trierarch_primitives::backoff;
 
 use crate::node::bootstrap;
 use crate::task;
@@ -118,7 +119,7 @@ async fn return_to(client: &Client, master: String) {
             }
         }
         tokio::time::sleep(delay.mul_f64(rand::random_range(1.0..5.0))).await;
-        delay = (delay * 2).min(MOVE_DELAY_MAX);
+        delay = backoff::doubled(delay, MOVE_DELAY_MAX);
         if client.current_server() != master && client.move_to(&master).await {
             tracing::info!(master, "Moved to this node's preferred master");
         }

@@ -10,6 +10,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 use trierarch_client::{Error, PatchKind};
+use trierarch_primitives::backoff;
 
 pub(crate) use super::host::read_memory_and_disk;
 pub use super::host::{Machine, ordinary_memory_bytes, pids_max, read_machine};
@@ -242,7 +243,7 @@ pub async fn register(config: &AgentConfig) -> Value {
         }
         // Nothing signals that a master is reachable again, so this has to poll.
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(std::time::Duration::from_secs(2));
+        pause = backoff::doubled(pause, std::time::Duration::from_secs(2));
     }
 }
 

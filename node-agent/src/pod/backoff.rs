@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::hash::Hash;
 
 use jiff::{SignedDuration, Timestamp};
+use trierarch_primitives::backoff;
 
 pub use crate::deprecated::pod_backoff::*;
 
@@ -65,7 +66,7 @@ impl<K: Eq + Hash + Clone> Backoff<K> {
             .entry(key)
             .and_modify(|wait| {
                 *wait = Wait {
-                    length: (wait.length * 2).min(limits.most),
+                    length: backoff::doubled(wait.length, limits.most),
                     since: now,
                 }
             })
@@ -86,7 +87,7 @@ impl<K: Eq + Hash + Clone> Backoff<K> {
         self.waits.insert(
             key,
             Wait {
-                length: recent.map_or(first, |wait| (wait.length * 2).min(most)),
+                length: recent.map_or(first, |wait| backoff::doubled(wait.length, most)),
                 since: now,
             },
         );

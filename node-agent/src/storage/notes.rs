@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+use trierarch_primitives::atomic_file::{self, Durability, Mode};
 
 use crate::pod::log_links;
 use crate::storage::context::StorageContext;
@@ -151,9 +152,9 @@ impl MountRecords {
             return Ok(());
         }
         let (new, bytes) = (self.pod_dir.join("mounts.json.new"), serde_json::to_vec(&self.volumes)?);
-        let written = fs::create_dir_all(&self.pod_dir)
-            .and_then(|()| fs::write(&new, bytes))
-            .and_then(|()| fs::rename(&new, new.with_extension("")));
+        let written = fs::create_dir_all(&self.pod_dir).and_then(|()| {
+            atomic_file::write_via(&new, &new.with_extension(""), &bytes, Mode::Umask, Durability::Unsynced)
+        });
         written.with_context(|| format!("cannot write {}", new.display()))
     }
 }

@@ -8,9 +8,9 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
 use trierarch_client::Client;
+use trierarch_primitives::ExpiringCache;
 
 use super::access::{Certificate, Peer, Permission};
-use super::expiring::ExpiringCache;
 use crate::clock;
 
 /// How long a granted permission is cached, which is also how long a revoked one keeps working.
@@ -82,8 +82,8 @@ impl Authorizer {
         Self {
             client,
             node_name,
-            allowed: Mutex::new(ExpiringCache::new(CACHE_CAPACITY, ALLOWED_LIFETIME)),
-            refused: Mutex::new(ExpiringCache::new(CACHE_CAPACITY, REFUSED_LIFETIME)),
+            allowed: Mutex::new(ExpiringCache::new(CACHE_CAPACITY)),
+            refused: Mutex::new(ExpiringCache::new(CACHE_CAPACITY)),
             token_reviews: Semaphore::new(REVIEWS_MAX),
             access_reviews: Semaphore::new(REVIEWS_MAX),
         }
@@ -114,13 +114,14 @@ impl Authorizer {
             return Ok(());
         }
         if let Some(refusal) = self.refused.lock().get(&key, clock::instant_now()) {
-            return Err(refusal);
+            return Err(refusal.clone());
         }
         let result = self.review(credential, key.permission).await;
+        let now = clock::instant_now();
         match &result {
-            Ok(()) => self.allowed.lock().insert(key, (), clock::instant_now()),
+            Ok(()) => self.allowed.lock().insert(key, (), now + ALLOWED_LIFETIME),
             Err(Refusal::NoReview) => {}
-            Err(refusal) => self.refused.lock().insert(key, refusal.clone(), clock::instant_now()),
+            Err(refusal) => self.refused.lock().insert(key, refusal.clone(), now + REFUSED_LIFETIME),
         }
         result
     }

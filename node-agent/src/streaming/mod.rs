@@ -5,7 +5,6 @@ mod authorizer;
 pub mod channels;
 mod configz;
 pub mod dial;
-mod expiring;
 mod listeners;
 pub mod logs;
 mod node_logs;

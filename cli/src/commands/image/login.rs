@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use trierarch_controlplane::identity::pki::write_private;
 use trierarch_images::{Auth, DEFAULT_HOST};
-use trierarch_runtime::text;
+use trierarch_primitives::text;
 
 /// The maximum password size. Some cloud providers use a whole key file of a few kilobytes as the password.
 const PASSWORD_BYTES_MAX: usize = 64 << 10;

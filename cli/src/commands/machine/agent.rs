@@ -102,7 +102,7 @@ pub fn token(text: Option<&str>, file: Option<&Path>) -> anyhow::Result<Option<J
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
         read => read.with_context(error_context)?,
     };
-    let text = trierarch_runtime::text::decode(&bytes).with_context(error_context)?;
+    let text = trierarch_primitives::text::decode(&bytes).with_context(error_context)?;
     Ok(Some(text.parse().with_context(error_context)?))
 }
 

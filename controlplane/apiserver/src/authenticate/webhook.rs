@@ -72,8 +72,10 @@ impl TokenWebhook {
 
     fn cached(&self, key: &Key) -> Option<Outcome> {
         let now = clock::monotonic();
-        let accepted = self.accepted.lock().get(key, now);
-        accepted.map(Ok).or_else(|| self.rejected.lock().get(key, now).map(Err))
+        let accepted = self.accepted.lock().get(key, now).cloned();
+        accepted
+            .map(Ok)
+            .or_else(|| self.rejected.lock().get(key, now).cloned().map(Err))
     }
 
     async fn call(
@@ -95,13 +97,16 @@ impl TokenWebhook {
         let outcome = interpret(status, &wanted, &own);
         let expires_at = cache::expiry(clock::monotonic(), self.cache_ttl);
         match &outcome {
-            Ok(found) => self
-                .accepted
-                .lock()
-                .insert(key, found.clone(), size_bytes(found), expires_at),
+            Ok(found) => {
+                self.accepted
+                    .lock()
+                    .insert_weighted(key, found.clone(), cache::weight(size_bytes(found)), expires_at)
+            }
             Err(why) => {
                 self.accepted.lock().remove(&key);
-                self.rejected.lock().insert(key, why.clone(), why.len(), expires_at);
+                self.rejected
+                    .lock()
+                    .insert_weighted(key, why.clone(), cache::weight(why.len()), expires_at);
             }
         }
         Ok(outcome)

@@ -98,7 +98,7 @@ impl AccessWebhook {
     }
 
     fn cached(&self, key: &Key, is_known: bool) -> Option<Verdict> {
-        self.cache(is_known).lock().get(key, clock::monotonic())
+        self.cache(is_known).lock().get(key, clock::monotonic()).cloned()
     }
 
     async fn call(self: Arc<Self>, key: Key, caller: Caller, mut spec: Value) -> Result<Verdict, Overloaded> {
@@ -128,7 +128,9 @@ impl AccessWebhook {
         };
         let expires_at = cache::expiry(clock::monotonic(), ttl);
         let cache = self.cache(caller.is_known);
-        cache.lock().insert(key, verdict.clone(), reason.len(), expires_at);
+        cache
+            .lock()
+            .insert_weighted(key, verdict.clone(), cache::weight(reason.len()), expires_at);
         Ok(verdict)
     }
 

@@ -7,13 +7,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::StreamExt as _;
 use http_body_util::{BodyExt as _, BodyStream, Full};
-use hyper_util::rt::TokioIo;
 use rustls_pki_types::ServerName;
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use trierarch_api::{ApiError, GroupResource, Kind, Object, Path, Problems, Reason, Snapshot as _};
+use trierarch_transport::connection::Http1;
 
 use crate::apiserver::ApiServer;
 use crate::authenticate;
@@ -361,15 +361,9 @@ where
             format!("error trying to reach service: {error}"),
         )
     };
-    let mut builder = hyper::client::conn::http1::Builder::new();
     // If the client does not read, the master buffers at most this much and the rest stays with the agent.
-    builder.max_buf_size(BUFFER_BYTES_MAX);
-    let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await.map_err(failed)?;
-    tokio::spawn(async move {
-        if let Err(error) = connection.with_upgrades().await {
-            tracing::debug!(error = %error, "Lost a connection to a backend");
-        }
-    });
+    let settings = Http1::default().buffer_bytes_max(BUFFER_BYTES_MAX);
+    let mut sender = settings.open(Box::new(stream)).await.map_err(failed)?;
     sender.send_request(request).await.map_err(failed)
 }
 

@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
-use tokio::io::AsyncWriteExt as _;
 use trierarch_api::{ApiError, GroupResource, Reason, Snapshot as _};
+use trierarch_transport::{Rewound, upgrade};
 
 use crate::apiserver::ApiServer;
 use crate::proxy::agent::{self, AgentStream, Endpoint};
-use crate::proxy::io::{Rewound, read_head};
 use crate::storage::view::StoreSnapshot;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -27,35 +26,19 @@ pub async fn open(server: &ApiServer, agent_endpoint: &Endpoint, host: &str, por
             format!("error trying to reach service: dial tcp {host}:{port}: {why}"),
         )
     };
-    let handshake = async {
-        stream
-            .write_all(format!("CONNECT {host}:{port} HTTP/1.1\r\nHost: {host}:{port}\r\n\r\n").as_bytes())
-            .await?;
-        stream.flush().await?;
-        read_head(&mut stream).await
-    };
-    let head = tokio::time::timeout(TIMEOUT, handshake)
+    let response = tokio::time::timeout(TIMEOUT, upgrade::connect(&mut stream, host, port, None))
         .await
-        .map_err(|_elapsed| failed(&"i/o timeout"))?;
-    let (length, mut buffer) = head
-        .map_err(|error| failed(&error))?
-        .ok_or_else(|| failed(&"the agent closed the connection"))?;
-    let head = String::from_utf8_lossy(&buffer[..length]).into_owned();
-    let code = head
-        .split(' ')
-        .nth(1)
-        .and_then(|code| code.parse::<u16>().ok())
-        .unwrap_or(0);
-    let rest = buffer.split_off(length);
-    if code != 200 {
-        let text = String::from_utf8_lossy(&rest).trim().to_owned();
+        .map_err(|_elapsed| failed(&"i/o timeout"))?
+        .map_err(|error| failed(&error))?;
+    if !response.is_accepted {
+        let text = String::from_utf8_lossy(&response.rest).trim().to_owned();
         return Err(failed(&if text.is_empty() {
-            format!("the agent responded with status {code}")
+            format!("the agent responded with status {}", response.status.as_u16())
         } else {
             text
         }));
     }
-    Ok(Rewound::new(rest, stream))
+    Ok(Rewound::new(response.rest, stream))
 }
 
 /// Returns the agent endpoint of any ready node, for addresses that belong to no node.

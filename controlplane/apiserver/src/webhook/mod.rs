@@ -9,10 +9,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http_body_util::{BodyExt as _, Full, Limited};
-use hyper_util::rt::TokioIo;
 use rustls_pki_types::ServerName;
 use serde_json::{Value, json};
 use trierarch_api::formats::Url;
+use trierarch_transport::connection::Http1;
 
 use crate::apiserver::ApiServer;
 use crate::clock::Deadline;
@@ -179,8 +179,8 @@ async fn connect(
         .connect(ServerName::try_from(url.name.to_owned())?, stream)
         .await
         .map_err(|error| format!("tls: {error}"))?;
-    let (sender, driver) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    tokio::spawn(tokio::time::timeout(CONNECTION_REUSE_TIME * 2, driver));
+    let settings = Http1::default().lifetime(CONNECTION_REUSE_TIME * 2);
+    let sender = settings.open(Box::new(stream)).await?;
     Ok(Connection {
         key,
         sender,

@@ -9,10 +9,10 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use http::header::{HOST, PROXY_AUTHORIZATION};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use reqwest::Body;
 use rustls::ClientConfig;
 use tokio::time::Instant;
+use trierarch_transport::connection::{Http1, Http2};
 
 use super::{Address, Proxy, Route, with_open_timeout};
 use crate::client::{Error, format_error_chain};
@@ -94,18 +94,8 @@ impl Connections {
         if !is_http2 {
             return Ok(Sender::Http1(http1_handshake(stream).await?));
         }
-        let mut builder = http2::Builder::new(TokioExecutor::new());
-        builder
-            .timer(TokioTimer::new())
-            .adaptive_window(true)
-            .keep_alive_interval(PING_TIME)
-            .keep_alive_timeout(PING_TIME);
-        let (sender, connection) = builder
-            .handshake(TokioIo::new(stream))
-            .await
-            .map_err(io::Error::other)?;
-        // The task exits when the last sender and response are dropped. Its errors are reported through them.
-        tokio::spawn(connection);
+        let settings = Http2::default().long_lived(PING_TIME);
+        let sender = settings.open(Box::new(stream)).await.map_err(io::Error::other)?;
         connections.insert(server.to_string(), sender.clone());
         Ok(Sender::Http2(sender))
     }
@@ -146,9 +136,7 @@ impl Sender {
 }
 
 async fn http1_handshake(stream: super::Stream) -> io::Result<http1::SendRequest<Body>> {
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await.map_err(io::Error::other)?;
-    tokio::spawn(connection);
-    Ok(sender)
+    Http1::default().open(Box::new(stream)).await.map_err(io::Error::other)
 }
 
 async fn with_deadline<T>(deadline: Option<Instant>, work: impl Future<Output = io::Result<T>>) -> io::Result<T> {

@@ -8,12 +8,10 @@ use std::sync::Arc;
 use base64::Engine as _;
 use rustls::ClientConfig;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use trierarch_transport::{Rewound, upgrade};
 
 use super::{Address, Stream, handshake};
 use crate::tls::TlsError;
-
-/// The maximum header size of a proxy's response to CONNECT.
-const HEAD_BYTES_MAX: usize = 64 << 10;
 
 /// An HTTP, HTTPS or SOCKS5 proxy.
 #[derive(Clone)]
@@ -98,45 +96,24 @@ impl Proxy {
     pub(super) async fn tunnel(&self, server: &Address) -> io::Result<Stream> {
         let mut stream = self.dial().await?;
         let connected = if self.socks {
-            self.socks_connect(&mut stream, server).await
+            self.socks_connect(&mut stream, server).await.map(|()| stream)
         } else {
-            self.http_connect(&mut stream, server).await
+            self.http_connect(stream, server).await
         };
-        connected.map(|()| stream).map_err(|error| self.connect_error(&error))
+        connected.map_err(|error| self.connect_error(&error))
     }
 
     fn connect_error(&self, error: &io::Error) -> io::Error {
         io::Error::new(error.kind(), format!("proxyconnect {}: {error}", self.address))
     }
 
-    async fn http_connect(&self, stream: &mut Stream, server: &Address) -> io::Result<()> {
-        let authorization_header = self
-            .authorization()
-            .map(|value| format!("Proxy-Authorization: {value}\r\n"))
-            .unwrap_or_default();
-        send(
-            stream,
-            format!("CONNECT {server} HTTP/1.1\r\nHost: {server}\r\n{authorization_header}\r\n").as_bytes(),
-        )
-        .await?;
-        // Reads one byte at a time, because the data after the headers belongs to the tunneled connection.
-        let mut head = Vec::new();
-        while !head.ends_with(b"\r\n\r\n") && !head.ends_with(b"\n\n") {
-            if head.len() > HEAD_BYTES_MAX {
-                return Err(io::Error::other("the proxy's response headers are too large"));
-            }
-            head.push(stream.read_u8().await?);
+    async fn http_connect(&self, mut stream: Stream, server: &Address) -> io::Result<Stream> {
+        let authorization = self.authorization();
+        let response = upgrade::connect(&mut stream, &server.host, server.port, authorization.as_deref()).await?;
+        if !response.is_accepted {
+            return Err(io::Error::other(response.status_text.escape_debug().to_string()));
         }
-        let head = String::from_utf8_lossy(&head);
-        match head
-            .lines()
-            .next()
-            .and_then(|line| line.strip_prefix("HTTP/")?.split_once(' '))
-        {
-            Some((_, status)) if status.starts_with('2') => Ok(()),
-            Some((_, status)) => Err(io::Error::other(status.escape_debug().to_string())),
-            None => Err(io::Error::other("the proxy's response is not HTTP")),
-        }
+        Ok(Box::new(Rewound::new(response.rest, stream)))
     }
 
     async fn socks_connect(&self, stream: &mut Stream, server: &Address) -> io::Result<()> {

@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use trierarch_api::json::{flag, items, items_mut, push};
 use trierarch_api::{Object, Snapshot};
+use trierarch_primitives::backoff;
 
 use super::ledger::{
     self, COMPLETION_INDEX, FAILURE_COUNT, FINALIZER, IGNORED_FAILURE_COUNT, Ledger, annotation, has_failed,
@@ -121,7 +122,7 @@ pub(super) fn expire(job: &Object, finish_time: Option<Timestamp>, now: Timestam
 
 /// Returns the backoff delay: 10 s after the first failure, doubling up to 10 minutes.
 fn backoff_seconds(failures: usize) -> i64 {
-    (5 << failures.min(7)).min(600)
+    backoff::exponential(5, u32::try_from(failures).unwrap_or(u32::MAX), 600)
 }
 
 impl Job<'_> {

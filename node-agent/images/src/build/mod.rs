@@ -34,7 +34,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use trierarch_runtime::text;
+use trierarch_primitives::text;
 
 use self::bases::{BaseError, BaseImage, Bases};
 pub use self::instruction::Network;

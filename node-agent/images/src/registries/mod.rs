@@ -97,5 +97,5 @@ fn read_text(path: &Path) -> io::Result<String> {
             FILE_BYTES_MAX >> 20
         )));
     }
-    trierarch_runtime::text::decode(&std::fs::read(path)?).map_err(io::Error::other)
+    trierarch_primitives::text::decode(&std::fs::read(path)?).map_err(io::Error::other)
 }

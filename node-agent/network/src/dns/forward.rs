@@ -1,6 +1,5 @@
 //! Forwards queries for names outside the cluster to upstream servers, and caches the responses.
 
-use std::collections::HashMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
@@ -9,6 +8,7 @@ use hickory_proto::rr::{RData, RecordType};
 use parking_lot::Mutex;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
+use trierarch_primitives::ExpiringCache;
 
 use super::upstream::{Transport, Upstreams};
 
@@ -20,7 +20,7 @@ const ENTRIES_MAX: usize = 10_000;
 #[derive(Debug)]
 pub(crate) struct Forwarder {
     upstreams: Upstreams,
-    cache: Mutex<HashMap<Key, CacheEntry>>,
+    cache: Mutex<ExpiringCache<Key, CacheEntry>>,
 }
 
 type Key = (String, RecordType, bool);
@@ -28,7 +28,6 @@ type Key = (String, RecordType, bool);
 #[derive(Debug)]
 struct CacheEntry {
     cached_at: Instant,
-    expires_at: Instant,
     response: Message,
 }
 
@@ -36,7 +35,7 @@ impl Forwarder {
     pub(crate) fn new(upstreams: Upstreams) -> Forwarder {
         Forwarder {
             upstreams,
-            cache: Mutex::default(),
+            cache: Mutex::new(ExpiringCache::new(ENTRIES_MAX)),
         }
     }
 
@@ -76,7 +75,7 @@ impl Forwarder {
     fn get_cached(&self, key: &Key, query: &Message) -> Option<Message> {
         let now = Instant::now();
         let cache = self.cache.lock();
-        let entry = cache.get(key).filter(|kept| kept.expires_at > now)?;
+        let entry = cache.get(key, now.into_std())?;
         let mut response = entry.response.clone();
         let age = u32::try_from(now.duration_since(entry.cached_at).as_secs()).unwrap_or(u32::MAX);
         for record in response
@@ -97,20 +96,12 @@ impl Forwarder {
             return;
         };
         let now = Instant::now();
-        let mut cache = self.cache.lock();
-        if cache.len() >= ENTRIES_MAX {
-            cache.retain(|_, entry| entry.expires_at > now);
-        }
-        if cache.len() < ENTRIES_MAX {
-            cache.insert(
-                key,
-                CacheEntry {
-                    cached_at: now,
-                    expires_at: now + Duration::from_secs(u64::from(seconds)),
-                    response: upstream_response.clone(),
-                },
-            );
-        }
+        let expires_at = now + Duration::from_secs(u64::from(seconds));
+        let entry = CacheEntry {
+            cached_at: now,
+            response: upstream_response.clone(),
+        };
+        self.cache.lock().insert(key, entry, expires_at.into_std());
     }
 }
 

@@ -6,6 +6,8 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc;
 
+use trierarch_primitives::atomic_file::{self, Durability, Mode};
+
 use super::frame::Candidate;
 
 #[derive(Clone, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
@@ -22,9 +24,8 @@ impl Saved {
     }
 
     fn write(&self, path: &Path) -> io::Result<()> {
-        let temporary = path.with_extension("new");
-        std::fs::write(&temporary, serde_json::to_vec(&(boot_id()?, self))?)?;
-        std::fs::rename(temporary, path)
+        let bytes = serde_json::to_vec(&(boot_id()?, self))?;
+        atomic_file::write(path, &bytes, Mode::Umask, Durability::Unsynced)
     }
 }
 

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use cgroups_rs::hierarchies::{UNIFIED_MOUNTPOINT, V1, is_cgroup2_unified_mode};
 use cgroups_rs::{Cgroup, Controllers};
+use trierarch_primitives::backoff;
 
 use self::timer::{CgroupObserver, Timer};
 use crate::error::{Error, Result};
@@ -355,7 +356,7 @@ impl Cgroups {
                 }
                 // A cgroup is busy until the kernel has torn down its last process. There is no notification, so poll.
                 let _ = self.sys.readable(&[], Some(pause));
-                pause = (pause * 2).min(Duration::from_millis(50));
+                pause = backoff::doubled(pause, Duration::from_millis(50));
             }
         }
         Ok(())

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Mutex, watch};
 use trierarch_api::json::{at, items, str_field};
 use trierarch_client::Reflector;
+use trierarch_primitives::backoff;
 
 use super::keys::{self, Key};
 use super::{API, Credentials, NodeProjections, SourceId};
@@ -131,7 +132,7 @@ impl Renewal {
                 }
             }
             tokio::time::sleep(pause).await;
-            pause = (pause * 2).min(PAUSE_MAX);
+            pause = backoff::doubled(pause, PAUSE_MAX);
         }
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
+use trierarch_primitives::backoff;
 
 const SLEEP_MIN: Duration = Duration::from_millis(5);
 const OVERDUE_SLEEP_MAX: Duration = Duration::from_secs(30);
@@ -27,19 +28,13 @@ impl Pacer {
             return Some(time_left.unsigned_abs().max(SLEEP_MIN));
         }
         self.overdue = overdue.saturating_add(1);
-        Some(
-            SLEEP_MIN
-                .saturating_mul(2_u32.saturating_pow(overdue))
-                .min(OVERDUE_SLEEP_MAX),
-        )
+        Some(backoff::exponential(SLEEP_MIN, overdue, OVERDUE_SLEEP_MAX))
     }
 }
 
 /// Returns the pause before the next status write, after `failures` writes in a row have failed.
 pub(crate) fn status_retry(failures: u32) -> SignedDuration {
-    STATUS_RETRY_MIN
-        .saturating_mul(2_i32.saturating_pow(failures.saturating_sub(1)))
-        .min(STATUS_RETRY_MAX)
+    backoff::exponential(STATUS_RETRY_MIN, failures.saturating_sub(1), STATUS_RETRY_MAX)
 }
 
 #[cfg(test)]

@@ -1,16 +1,15 @@
 //! Executes the actions of probes and lifecycle hooks: exec, HTTP, TCP and gRPC.
 
 use std::error::Error;
-use std::num::TryFromIntError;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
-use http_body_util::{BodyExt, Full, Limited};
 use k8s_openapi::api::core::v1::{Container, GRPCAction, HTTPGetAction, TCPSocketAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
+use prost::Message as _;
 use tokio::net::TcpStream;
 use trierarch_runtime::{Error as RuntimeError, ExecSpec, Runtime};
+use trierarch_transport::{authority, grpc};
 
 use crate::kubelet::context::Context;
 use crate::kubelet::decide::probe::Outcome;
@@ -19,6 +18,8 @@ use crate::threads;
 
 /// The maximum amount of command output or response body that is read.
 const OUTPUT_BYTES_MAX: usize = 10 * 1024;
+/// The gRPC status of a method that the server does not have.
+const UNIMPLEMENTED: u32 = 12;
 
 /// The reason why an action's port cannot be resolved.
 #[derive(Debug, thiserror::Error)]
@@ -37,14 +38,23 @@ enum GrpcError {
         address: String,
         source: Box<dyn Error + Send + Sync>,
     },
-    #[error(transparent)]
-    EncodeLength(TryFromIntError),
-    #[error(transparent)]
-    BuildRequest(http::Error),
     #[error("error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {service}")]
     Unimplemented { service: String },
-    #[error("error: health rpc failed: rpc error: code = {code}")]
-    Call { code: String },
+    #[error("error: health rpc failed: {0}")]
+    Call(Box<dyn Error + Send + Sync>),
+}
+
+/// The request of `grpc.health.v1.Health/Check`.
+#[derive(prost::Message)]
+struct HealthCheckRequest {
+    #[prost(string, tag = "1")]
+    service: String,
+}
+
+#[derive(prost::Message)]
+struct HealthCheckResponse {
+    #[prost(uint64, tag = "1")]
+    status: u64,
 }
 
 /// Runs a command in a container.
@@ -254,7 +264,7 @@ pub async fn grpc(action: &GRPCAction, pod_ip: &str, timeout: Duration) -> Outco
     let Ok(port) = u16::try_from(action.port) else {
         return Outcome::Error(format!("invalid port number: {}", action.port));
     };
-    let address = format!("{pod_ip}:{port}");
+    let address = authority(pod_ip, port);
     match tokio::time::timeout(
         timeout,
         grpc_check(&address, action.service.as_deref().unwrap_or_default()),
@@ -285,68 +295,28 @@ async fn grpc_check(address: &str, service: &str) -> Result<u64, GrpcError> {
     let stream = TcpStream::connect(address)
         .await
         .map_err(|e| connection_error(e.into()))?;
-    let io = hyper_util::rt::TokioIo::new(stream);
-    let (mut sender, connection) = hyper::client::conn::http2::handshake(hyper_util::rt::TokioExecutor::new(), io)
+    let request = HealthCheckRequest {
+        service: service.to_owned(),
+    };
+    let request = request.encode_to_vec();
+    let method = "grpc.health.v1.Health/Check";
+    let response = grpc::call(Box::new(stream), address, method, &request, OUTPUT_BYTES_MAX)
         .await
-        .map_err(|e| connection_error(e.into()))?;
-    let driver = crate::task::Task::spawn(async { drop(connection.await) });
-    let mut message = Vec::new();
-    if !service.is_empty() {
-        message.push(0x0a);
-        message.push(u8::try_from(service.len()).map_err(GrpcError::EncodeLength)?);
-        message.extend_from_slice(service.as_bytes());
-    }
-    let mut body = vec![
-        0,
-        0,
-        0,
-        0,
-        u8::try_from(message.len()).map_err(GrpcError::EncodeLength)?,
-    ];
-    body.extend(message);
-    let request = http::Request::post(format!("http://{address}/grpc.health.v1.Health/Check"))
-        .header("content-type", "application/grpc")
-        .header("te", "trailers")
-        .body(Full::new(Bytes::from(body)))
-        .map_err(GrpcError::BuildRequest)?;
-    let response = sender
-        .send_request(request)
-        .await
-        .map_err(|e| connection_error(e.into()))?;
-    let head_status = response
-        .headers()
-        .get("grpc-status")
-        .and_then(|s| s.to_str().ok())
-        .map(str::to_owned);
-    let collected = Limited::new(response.into_body(), OUTPUT_BYTES_MAX)
-        .collect()
-        .await
-        .map_err(connection_error)?;
-    let trailer = collected
-        .trailers()
-        .and_then(|t| t.get("grpc-status"))
-        .and_then(|s| s.to_str().ok())
-        .map(str::to_owned);
-    drop(driver);
-    match head_status.or(trailer).as_deref() {
-        None | Some("0") => {}
-        Some("12") => {
-            return Err(GrpcError::Unimplemented {
+        .map_err(|error| match error {
+            grpc::Error::Transport(source) => connection_error(source),
+            error if error.code() == Some(UNIMPLEMENTED) => GrpcError::Unimplemented {
                 service: service.to_owned(),
-            });
-        }
-        Some(code) => return Err(GrpcError::Call { code: code.to_owned() }),
-    }
-    let bytes = collected.to_bytes();
-    // Message: tag of field 1 as a varint, then the value, small enough for one byte.
-    Ok(match bytes.get(5..) {
-        Some([0x08, status, ..]) => u64::from(*status),
-        _ => 0,
-    })
+            },
+            error => GrpcError::Call(error.into()),
+        })?;
+    let response = HealthCheckResponse::decode(response).map_err(|error| GrpcError::Call(error.into()))?;
+    Ok(response.status)
 }
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::{BodyExt as _, Full};
+    use hyper_util::rt::{TokioExecutor, TokioIo};
     use serde_json::{Value, json};
     use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
@@ -429,5 +399,68 @@ mod tests {
             sent(custom).await,
             ["accept: text/plain", "host: shop", "user-agent: mine"]
         );
+    }
+
+    /// Runs a gRPC probe against a server that responds with this message and status code.
+    async fn grpc_probe(service: &str, message: &'static [u8], code: Option<u16>) -> Outcome {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let action = json!({"port": listener.local_addr().unwrap().port(), "service": service});
+        let expected = service.to_owned();
+        let respond = hyper::service::service_fn(move |request: http::Request<hyper::body::Incoming>| {
+            let expected = expected.clone();
+            async move {
+                let body = request.into_body().collect().await.unwrap().to_bytes();
+                let request = grpc::frame::take(&mut body.into()).unwrap().unwrap();
+                assert_eq!(HealthCheckRequest::decode(request).unwrap().service, expected);
+                let mut response = http::Response::builder();
+                if let Some(code) = code {
+                    response = response.header("grpc-status", code);
+                }
+                response.body(Full::new(grpc::frame::encode(message).unwrap()))
+            }
+        });
+        let server = async {
+            let stream = TokioIo::new(listener.accept().await.unwrap().0);
+            let builder = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
+            tokio::spawn(builder.serve_connection(stream, respond));
+        };
+        let action = serde_json::from_value(action).unwrap();
+        tokio::join!(grpc(&action, "127.0.0.1", Duration::from_secs(60)), server).0
+    }
+
+    #[tokio::test]
+    async fn a_grpc_probe_accepts_service_names_of_any_length() {
+        for length in [0, 127, 128, 300] {
+            let outcome = grpc_probe(&"s".repeat(length), b"\x08\x01", Some(0)).await;
+            assert_eq!(outcome, Outcome::Success, "{length}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_grpc_probe_needs_the_status_ok_and_a_serving_service() {
+        for (message, code, expected) in [
+            (
+                b"\x08\x02",
+                Some(0),
+                "service unhealthy (responded with \"NOT_SERVING\")",
+            ),
+            (b"\x08\x01", Some(5), "error: health rpc failed: rpc error: code = 5"),
+            (
+                b"\x08\x01",
+                Some(12),
+                "error: this server does not implement the grpc health protocol",
+            ),
+            (
+                b"\x08\x01",
+                None,
+                "error: health rpc failed: rpc error: the response has the HTTP status 200",
+            ),
+        ] {
+            let outcome = grpc_probe("shop", message, code).await;
+            assert!(
+                matches!(&outcome, Outcome::Failure(text) if text.starts_with(expected)),
+                "{outcome:?}"
+            );
+        }
     }
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSecurityContext, SeccompProfile, SecurityContext, VolumeMount};
+use trierarch_primitives::text;
+use trierarch_runtime::arguments;
 use trierarch_runtime::spec::{
     Capabilities, ContainerSpec, LogRotation, Mount, MountKind, NetworkMode, Propagation, ReadOnly, RootfsSpec,
     SandboxSpec, Seccomp, User,
 };
-use trierarch_runtime::{arguments, text};
 
 use super::env::{ConfigError, Variables};
 use super::expand::{expand, expand_strict};

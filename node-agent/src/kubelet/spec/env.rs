@@ -7,7 +7,8 @@ use std::io;
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::{Container, EnvVar, Pod, Service};
-use trierarch_runtime::{arguments, text};
+use trierarch_primitives::text;
+use trierarch_runtime::arguments;
 
 use super::downward::{self, NodeFacts};
 use super::expand::expand;

@@ -103,5 +103,5 @@ fn read_one(file: &Path, node: &str) -> Result<Manifest> {
         "the file is larger than {} MiB",
         FILE_BYTES_MAX >> 20
     );
-    manifest::parse(&trierarch_runtime::text::decode(&fs::read(file)?)?, node)
+    manifest::parse(&trierarch_primitives::text::decode(&fs::read(file)?)?, node)
 }

@@ -19,6 +19,7 @@ use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::Mutex;
 use trierarch_api::departure;
+use trierarch_primitives::atomic_file::{self, Durability, Mode};
 
 use super::context::{Context, PodSources};
 use super::decide::pacing::{self, Pacer};
@@ -273,7 +274,7 @@ impl PodWorker {
         let dir = self.context.pod_dir(&self.uid());
         let replace = |file: &str, text: Vec<u8>| {
             let new = dir.join(format!("{file}.new"));
-            std::fs::write(&new, text).and_then(|()| std::fs::rename(&new, dir.join(file)))
+            atomic_file::write_via(&new, &dir.join(file), &text, Mode::Umask, Durability::Unsynced)
         };
         // The saved pod is only read to terminate the pod after its object is deleted, so changes of its status do not
         // matter.

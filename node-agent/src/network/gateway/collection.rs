@@ -13,6 +13,7 @@ use trierarch_api::json::at;
 use trierarch_client::reflector::Reflected;
 use trierarch_client::{Client, Error, WatchEvent};
 use trierarch_gateway::{BACKEND_TLS_POLICIES, GROUP, Name};
+use trierarch_primitives::backoff;
 
 /// In order of preference.
 const VERSIONS: [&str; 4] = ["v1", "v1beta1", "v1alpha3", "v1alpha2"];
@@ -88,7 +89,7 @@ impl Shared {
                 Ok(None) if !was_missing && !self.objects.lock().is_empty() => was_missing = true,
                 Ok(None) => {
                     self.replace(Reflected::new(), State::Absent);
-                    interval = (interval * 2).min(ABSENT_INTERVAL);
+                    interval = backoff::doubled(interval, ABSENT_INTERVAL);
                     let _either = tokio::time::timeout(interval, self.recheck.notified()).await;
                     continue;
                 }

@@ -6,6 +6,7 @@ use anyhow::bail;
 use serde_json::Value;
 use trierarch_api::json::{at, flag, or};
 use trierarch_api::volumes::attachment_name;
+use trierarch_primitives::backoff;
 
 use super::drivers::{refresh_limit, update_period};
 use super::messages::Map;
@@ -42,7 +43,7 @@ pub(super) async fn wait_for_attachment(
             refresh_limit(context, &*context.plugins.for_source(source)?).await;
             bail!(AttachLimitExceeded);
         }
-        tokio::time::sleep(Duration::from_millis(25 << attempt)).await;
+        tokio::time::sleep(backoff::exponential(Duration::from_millis(25), attempt, Duration::MAX)).await;
     }
     bail!(
         "the volume is not attached to the node yet: {}",

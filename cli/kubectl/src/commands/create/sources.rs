@@ -80,7 +80,7 @@ impl SourceArgs {
             add(key.unwrap_or(name), read(path)?)?;
         }
         for source in &self.from_env_file {
-            let text = trierarch_runtime::text::decode(&read(Path::new(source))?)
+            let text = trierarch_primitives::text::decode(&read(Path::new(source))?)
                 .with_context(|| format!("error reading {source}"))?;
             for (number, line) in text.lines().enumerate() {
                 let line = line.trim_start();

@@ -11,11 +11,11 @@ use reqwest::header::{AUTHORIZATION, LAST_MODIFIED};
 use reqwest::{StatusCode, Url};
 use sha2::digest::DynDigest;
 use sha2::{Sha256, Sha384, Sha512};
+use trierarch_transport::proxies::Proxies;
 
 use super::{HeaderError, authorization};
 use crate::build::secret::Secret;
 use crate::disk_space::{SpaceCheckedWriter, SpaceChecker};
-use crate::proxies::Proxies;
 use crate::remote::{USER_AGENT, install_crypto};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -1,0 +1,16 @@
+//! Small building blocks that masters, agents and the command line all need.
+//!
+//! - [`atomic_file`] replaces a file by writing a temporary file and renaming it.
+//! - [`backoff`] computes delays that double up to a limit.
+//! - [`ExpiringCache`] is a bounded cache whose entries expire.
+//! - [`text`] decodes text files.
+//!
+//! Most other crates are compiled after this one, so it must stay small and must not gain dependencies. It has no
+//! async code, reads no clock and knows nothing about Kubernetes.
+
+pub mod atomic_file;
+pub mod backoff;
+mod expiring_cache;
+pub mod text;
+
+pub use expiring_cache::ExpiringCache;
