@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
+use trierarch_api::pod_resources::Role;
 use trierarch_api::selector::LabelSelector;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{Object, ObjectKey, Snapshot};
@@ -91,7 +92,8 @@ impl PodNetwork {
             let listed = status.pod_ips.iter().flatten().filter_map(|entry| entry["ip"].as_str());
             let mut addresses = Vec::from_iter(listed.map(str::to_owned));
             addresses.extend(status.pod_ip.filter(|ip| addresses.is_empty() && !ip.is_empty()));
-            let is_sidecar = |container: &&Container| container.restart_policy.as_deref() == Some("Always");
+            let is_sidecar =
+                |container: &&Container| Role::of_init_container(container.restart_policy.as_deref()) == Role::Sidecar;
             let sidecars = spec.init_containers.iter().flatten().filter(is_sidecar);
             let ports = spec
                 .containers

@@ -4,9 +4,10 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde_json::Value;
-use trierarch_api::Object;
 use trierarch_api::json_text::for_each_member;
+use trierarch_api::pod_resources::is_sidecar;
 use trierarch_api::selector::LabelSelector;
+use trierarch_api::{Object, placement};
 
 use crate::cluster::PodId;
 use crate::filters::Refusal;
@@ -256,6 +257,9 @@ impl PodInfo {
                 })
                 .collect(),
             tolerations: entries(&spec["tolerations"])
+                .filter(|toleration| {
+                    placement::Toleration::supports(toleration["operator"].as_str().unwrap_or_default())
+                })
                 .map(|toleration| Toleration {
                     key: text(&toleration["key"]),
                     exists: toleration["operator"] == "Exists",
@@ -294,7 +298,7 @@ impl PodInfo {
 }
 
 fn host_ports(spec: &Value) -> Vec<HostPort> {
-    let sidecars = entries(&spec["initContainers"]).filter(|container| container["restartPolicy"] == "Always");
+    let sidecars = entries(&spec["initContainers"]).filter(|container| is_sidecar(container));
     entries(&spec["containers"])
         .chain(sidecars)
         .flat_map(|container| entries(&container["ports"]))

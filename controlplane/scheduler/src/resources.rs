@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use trierarch_api::quantity::Quantity;
+use trierarch_api::pod_resources::{Side, Sum, amounts, containers, quantity};
+use trierarch_api::quantity::{Format, Quantity};
 
 /// The request that is assumed for scoring if a container has none.
 const DEFAULT_CPU_MILLIS: i64 = 100;
@@ -26,18 +27,14 @@ impl Resources {
     /// Reads a `ResourceList`.
     pub fn of(list: &Value) -> Self {
         let mut resources = Self::default();
-        for (name, amount) in list.as_object().into_iter().flatten() {
-            let text = amount.as_str().map_or_else(|| amount.to_string(), str::to_owned);
-            let Ok(quantity) = text.parse::<Quantity>() else {
-                continue;
-            };
-            match name.as_str() {
+        for (name, quantity) in amounts(list) {
+            match name {
                 "cpu" => resources.cpu_millis = quantity.millis(),
                 "memory" => resources.memory_bytes = quantity.units(),
                 "ephemeral-storage" => resources.storage_bytes = quantity.units(),
                 "pods" => resources.pods = quantity.units(),
                 _ => {
-                    resources.others.insert(name.clone(), quantity.units());
+                    resources.others.insert(name.to_owned(), quantity.units());
                 }
             }
         }
@@ -65,75 +62,70 @@ impl Resources {
             *self.others.entry(name.clone()).or_default() -= amount;
         }
     }
+}
 
-    /// Sets each amount to the maximum of its own value and that of `other`.
-    fn raise_to(&mut self, other: &Self) {
-        self.cpu_millis = self.cpu_millis.max(other.cpu_millis);
-        self.memory_bytes = self.memory_bytes.max(other.memory_bytes);
-        self.storage_bytes = self.storage_bytes.max(other.storage_bytes);
-        for (name, amount) in &other.others {
-            let current = self.others.entry(name.clone()).or_default();
-            *current = (*current).max(*amount);
+/// The sums of a pod's requests. The common resources have their own fields, so that most pods need no allocation.
+#[derive(Default)]
+struct Sums<'a> {
+    cpu: Sum,
+    memory: Sum,
+    storage: Sum,
+    others: BTreeMap<&'a str, Sum>,
+}
+
+impl<'a> Sums<'a> {
+    fn of_resource(&mut self, name: &'a str) -> &mut Sum {
+        match name {
+            "cpu" => &mut self.cpu,
+            "memory" => &mut self.memory,
+            "ephemeral-storage" => &mut self.storage,
+            _ => self.others.entry(name).or_default(),
         }
     }
 }
 
 /// Returns a pod's total requests, and the CPU millicores and memory bytes that are used for scoring.
-///
-/// `Spec:` KEP-753: sidecars (restartable init containers) run alongside the containers that start after them. Other
-/// init containers run one at a time.
 pub fn pod_request(spec: &Value) -> (Resources, (i64, i64)) {
-    let container_request = |container: &Value| {
-        let request = Resources::of(&container["resources"]["requests"]);
-        let mut scored = request.clone();
-        if container["resources"]["requests"]["cpu"].is_null() {
-            scored.cpu_millis = DEFAULT_CPU_MILLIS;
+    let mut sums = Sums::default();
+    let mut scored_cpu = Sum::default();
+    let mut scored_memory = Sum::default();
+    for (role, container) in containers(spec) {
+        let mut cpu = Quantity::from_millis(DEFAULT_CPU_MILLIS);
+        let mut memory = Quantity::from_units(DEFAULT_MEMORY_BYTES, Format::BinarySi);
+        for (name, amount) in amounts(&container["resources"]["requests"]) {
+            sums.of_resource(name).count(role, amount);
+            match name {
+                "cpu" => cpu = amount,
+                "memory" => memory = amount,
+                _ => {}
+            }
         }
-        if container["resources"]["requests"]["memory"].is_null() {
-            scored.memory_bytes = DEFAULT_MEMORY_BYTES;
-        }
-        (request, scored)
+        scored_cpu.count(role, cpu);
+        scored_memory.count(role, memory);
+    }
+    let pod_level = &spec["resources"]["requests"];
+    let overhead = &spec["overhead"];
+    // These can name a resource that no container requests.
+    for (name, _) in amounts(pod_level).chain(amounts(overhead)) {
+        sums.of_resource(name);
+    }
+    let total =
+        |sum: &Sum, name: &str| sum.of_pod(Side::Requests, quantity(&pod_level[name]), quantity(&overhead[name]));
+    let others = sums.others.iter();
+    let request = Resources {
+        cpu_millis: total(&sums.cpu, "cpu").millis(),
+        memory_bytes: total(&sums.memory, "memory").units(),
+        storage_bytes: total(&sums.storage, "ephemeral-storage").units(),
+        pods: 1,
+        others: others
+            .map(|(name, sum)| ((*name).to_owned(), total(sum, name).units()))
+            .collect(),
     };
-    let mut total = (Resources::default(), Resources::default());
-    for container in spec["containers"].as_array().into_iter().flatten() {
-        let (request, scored) = container_request(container);
-        total.0.add(&request);
-        total.1.add(&scored);
-    }
-    let mut sidecars = (Resources::default(), Resources::default());
-    let mut peak = (Resources::default(), Resources::default());
-    for container in spec["initContainers"].as_array().into_iter().flatten() {
-        let (request, scored) = container_request(container);
-        if container["restartPolicy"] == "Always" {
-            total.0.add(&request);
-            total.1.add(&scored);
-            sidecars.0.add(&request);
-            sidecars.1.add(&scored);
-            peak.0.raise_to(&sidecars.0);
-            peak.1.raise_to(&sidecars.1);
-        } else {
-            let (mut with_sidecars, mut with_sidecars_scored) = sidecars.clone();
-            with_sidecars.add(&request);
-            with_sidecars_scored.add(&scored);
-            peak.0.raise_to(&with_sidecars);
-            peak.1.raise_to(&with_sidecars_scored);
-        }
-    }
-    total.0.raise_to(&peak.0);
-    total.1.raise_to(&peak.1);
-    // Pod-level requests replace the sum of the containers' requests.
-    let pod_level = Resources::of(&spec["resources"]["requests"]);
-    if pod_level.cpu_millis > 0 {
-        (total.0.cpu_millis, total.1.cpu_millis) = (pod_level.cpu_millis, pod_level.cpu_millis);
-    }
-    if pod_level.memory_bytes > 0 {
-        (total.0.memory_bytes, total.1.memory_bytes) = (pod_level.memory_bytes, pod_level.memory_bytes);
-    }
-    let overhead = Resources::of(&spec["overhead"]);
-    total.0.add(&overhead);
-    total.1.add(&overhead);
-    total.0.pods = 1;
-    (total.0, (total.1.cpu_millis, total.1.memory_bytes))
+    let scored = (
+        total(&scored_cpu, "cpu").millis(),
+        total(&scored_memory, "memory").units(),
+    );
+    (request, scored)
 }
 
 #[cfg(test)]
@@ -160,5 +152,13 @@ mod tests {
             }
         );
         assert_eq!(pod_request(&small).1, (200, 200 * 1024 * 1024));
+    }
+
+    #[test]
+    fn pod_level_huge_pages_are_requested() {
+        let spec = json!({"containers": [{}], "resources": {"requests": {"cpu": "1", "hugepages-2Mi": "4Mi"}}});
+        let (request, scored) = pod_request(&spec);
+        assert_eq!(request.others, BTreeMap::from([("hugepages-2Mi".to_owned(), 4 << 20)]));
+        assert_eq!((request.cpu_millis, scored), (1000, (1000, DEFAULT_MEMORY_BYTES)));
     }
 }

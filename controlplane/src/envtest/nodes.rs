@@ -4,6 +4,7 @@ use std::net::Ipv4Addr;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
+use trierarch_api::pod_resources::is_sidecar;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{ObjectKey, Snapshot, Subresource};
 use trierarch_controllers::resources::{NODES, PODS};
@@ -55,7 +56,7 @@ fn next_status(pod: &Value, revision: u64, now: Timestamp) -> Option<Value> {
         |code: u8, reason: &str| json!({"terminated": {"exitCode": code, "reason": reason, "finishedAt": time}});
     let statuses = |list: &str| {
         Value::from_iter(items(&spec[list]).map(|container| {
-            let is_done = list == "initContainers" && container["restartPolicy"] != "Always";
+            let is_done = list == "initContainers" && !is_sidecar(container);
             let state = match (is_done, is_live) {
                 (true, _) => exited(0, "Completed"),
                 (false, true) => json!({"running": {"startedAt": time}}),

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use k8s_openapi::api::core::v1::{Container, Pod, ResourceHealth, ResourceStatus};
 use serde::{Deserialize, Serialize};
+use trierarch_api::pod_resources::Role;
 
 use super::messages::{Choice, Device, Grant, Options};
 use crate::pod::quantity::units;
@@ -175,7 +176,8 @@ pub(super) fn containers(pod: &Pod) -> impl Iterator<Item = &Container> {
 /// Returns whether a container is an init container other than a sidecar.
 pub(super) fn runs_to_completion(pod: &Pod, container: &Container) -> bool {
     let mut regular = pod.spec.iter().flat_map(|spec| &spec.containers);
-    container.restart_policy.as_deref() != Some("Always") && regular.all(|other| other.name != container.name)
+    Role::of_init_container(container.restart_policy.as_deref()) == Role::Init
+        && regular.all(|other| other.name != container.name)
 }
 
 pub(super) fn is_active(pod: &Pod) -> bool {

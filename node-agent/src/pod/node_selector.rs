@@ -1,45 +1,30 @@
 //! Matches node selectors against a node.
 
-use k8s_openapi::api::core::v1::{Node, NodeSelector, NodeSelectorRequirement, NodeSelectorTerm};
-use trierarch_api::selector::{Operator, Requirement};
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{Node, NodeSelector, NodeSelectorRequirement};
+use trierarch_api::placement::term_matches;
 
 /// Returns whether any of the selector's terms matches the node.
 pub(crate) fn selects(selector: &NodeSelector, node: &Node) -> bool {
-    let (name, labels) = (
-        node.metadata.name.as_deref(),
-        node.metadata.labels.clone().unwrap_or_default(),
-    );
-    let matches = |term: &NodeSelectorTerm| {
-        let (on_labels, on_fields) = (
-            term.match_expressions.as_deref().unwrap_or_default(),
-            term.match_fields.as_deref().unwrap_or_default(),
-        );
-        // an empty term matches nothing
-        !(on_labels.is_empty() && on_fields.is_empty())
-            && on_labels
-                .iter()
-                .all(|wanted| requirement_matches(wanted, labels.get(&wanted.key).map(String::as_str)))
-            && on_fields
-                .iter()
-                .all(|wanted| wanted.key == "metadata.name" && requirement_matches(wanted, name))
-    };
-    selector.node_selector_terms.iter().any(matches)
+    let name = node.metadata.name.as_deref().unwrap_or_default();
+    selector.node_selector_terms.iter().any(|term| {
+        let expressions = term.match_expressions.iter().flatten().map(parts);
+        let fields = term.match_fields.iter().flatten().map(parts);
+        term_matches(expressions, fields, name, labels(node))
+    })
 }
 
-fn requirement_matches(wanted: &NodeSelectorRequirement, value: Option<&str>) -> bool {
-    let operator = match wanted.operator.as_str() {
-        "In" => Operator::In,
-        "NotIn" => Operator::NotIn,
-        "Exists" => Operator::Exists,
-        "DoesNotExist" => Operator::DoesNotExist,
-        "Gt" => Operator::GreaterThan,
-        "Lt" => Operator::LessThan,
-        _ => return false,
-    };
-    Requirement {
-        key: wanted.key.clone(),
-        operator,
-        values: wanted.values.clone().unwrap_or_default(),
-    }
-    .matches(value)
+/// Returns the node's labels.
+pub(crate) fn labels(node: &Node) -> &BTreeMap<String, String> {
+    static NONE: BTreeMap<String, String> = BTreeMap::new();
+    node.metadata.labels.as_ref().unwrap_or(&NONE)
+}
+
+fn parts(requirement: &NodeSelectorRequirement) -> (&str, &str, impl Iterator<Item = &str>) {
+    (
+        &requirement.key,
+        &requirement.operator,
+        requirement.values.iter().flatten().map(String::as_str),
+    )
 }

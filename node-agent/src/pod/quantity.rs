@@ -72,6 +72,11 @@ pub fn divided(value: &Quantity, divisor: &Quantity) -> i64 {
     clamp(div_ceil(nanos(&value.0).unwrap_or(0), divisor))
 }
 
+/// Returns the named resource, or `None` if it is not in the list or is invalid.
+pub(crate) fn get(list: Option<&ResourceList>, name: &str) -> Option<trierarch_api::Quantity> {
+    list?.get(name)?.0.trim().parse().ok()
+}
+
 /// Returns the named resource in milli-units, or `None` if it is not in the list.
 pub fn get_millis(list: Option<&ResourceList>, name: &str) -> Option<i64> {
     list?.get(name).map(millis)

@@ -3,6 +3,7 @@
 use jiff::Timestamp;
 use serde_json::Value;
 use trierarch_api::Quantity;
+use trierarch_api::pod_resources::{self, Side};
 use trierarch_console::duration;
 
 use super::parts::{self, display_text, text, time};
@@ -154,44 +155,6 @@ fn taints(list: &Value) -> String {
     )
 }
 
-/// Returns a pod's total request or limit: the sum over its containers or the peak of its init containers, whichever is
-/// larger, plus its overhead.
-fn pod_total(pod: &Value, requests_or_limits: &str, resource: &str) -> Quantity {
-    let spec = &pod["spec"];
-    let container_amount = |container: &Value| {
-        display_text(&container["resources"][requests_or_limits][resource])
-            .parse::<Quantity>()
-            .unwrap_or(Quantity::ZERO)
-    };
-    let mut sum = spec["containers"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .fold(Quantity::ZERO, |sum, container| sum.plus(container_amount(container)));
-    let mut sidecars = Quantity::ZERO;
-    let mut largest = Quantity::ZERO;
-    for container in spec["initContainers"].as_array().into_iter().flatten() {
-        if container["restartPolicy"] == "Always" {
-            sidecars = sidecars.plus(container_amount(container));
-            largest = largest.max(sidecars);
-        } else {
-            largest = largest.max(sidecars.plus(container_amount(container)));
-        }
-    }
-    sum = sum.plus(sidecars).max(largest);
-    if let Ok(pod_level) = display_text(&spec["resources"][requests_or_limits][resource]).parse::<Quantity>() {
-        sum = pod_level;
-    }
-    let overhead = display_text(&spec["overhead"][resource])
-        .parse::<Quantity>()
-        .unwrap_or(Quantity::ZERO);
-    if requests_or_limits == "requests" || !sum.is_zero() {
-        sum.plus(overhead)
-    } else {
-        sum
-    }
-}
-
 fn percent(amount: Quantity, total: Quantity) -> i64 {
     let (amount, total_millis) = (i128::from(amount.millis()), i128::from(total.millis()));
     if total_millis == 0 {
@@ -222,32 +185,33 @@ fn resources(status: &Value, pods: &Value, now: Timestamp) -> String {
             "  {}\t{}\t\t{}\t{}\t{}\t{}\t{}\n",
             text(&pod["metadata"]["namespace"]),
             text(&pod["metadata"]["name"]),
-            cell(pod_total(pod, "requests", "cpu"), "cpu"),
-            cell(pod_total(pod, "limits", "cpu"), "cpu"),
-            cell(pod_total(pod, "requests", "memory"), "memory"),
-            cell(pod_total(pod, "limits", "memory"), "memory"),
+            cell(pod_resources::total(&pod["spec"], Side::Requests, "cpu"), "cpu"),
+            cell(pod_resources::total(&pod["spec"], Side::Limits, "cpu"), "cpu"),
+            cell(pod_resources::total(&pod["spec"], Side::Requests, "memory"), "memory"),
+            cell(pod_resources::total(&pod["spec"], Side::Limits, "memory"), "memory"),
             duration::age(&pod["metadata"]["creationTimestamp"], now)
         ));
     }
     out.push_str("Allocated resources:\n  (Total limits may be over 100 percent, i.e., overcommitted.)\n");
     out.push_str("  Resource\tRequests\tLimits\n  --------\t--------\t------\n");
-    let total = |part: &str, name: &str| {
-        pods.iter()
-            .fold(Quantity::ZERO, |sum, pod| sum.plus(pod_total(pod, part, name)))
+    let total = |part: Side, name: &str| {
+        pods.iter().fold(Quantity::ZERO, |sum, pod| {
+            sum.plus(pod_resources::total(&pod["spec"], part, name))
+        })
     };
     for name in ["cpu", "memory", "ephemeral-storage"] {
         out.push_str(&format!(
             "  {name}\t{}\t{}\n",
-            cell(total("requests", name), name),
-            cell(total("limits", name), name)
+            cell(total(Side::Requests, name), name),
+            cell(total(Side::Limits, name), name)
         ));
     }
     let names: Vec<&String> = allocatable.as_object().into_iter().flat_map(|map| map.keys()).collect();
     for name in names.iter().filter(|name| name.starts_with("hugepages-")) {
         out.push_str(&format!(
             "  {name}\t{}\t{}\n",
-            cell(total("requests", name), name),
-            cell(total("limits", name), name)
+            cell(total(Side::Requests, name), name),
+            cell(total(Side::Limits, name), name)
         ));
     }
     for name in names.iter().filter(|name| {
@@ -255,8 +219,8 @@ fn resources(status: &Value, pods: &Value, now: Timestamp) -> String {
     }) {
         out.push_str(&format!(
             "  {name}\t{}\t{}\n",
-            total("requests", name),
-            total("limits", name)
+            total(Side::Requests, name),
+            total(Side::Limits, name)
         ));
     }
     out

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use serde_json::Value;
 
 use super::forbidden;
-use crate::admission::quota::{Amounts, amounts, pod_totals};
+use crate::admission::quota::{Amounts, amounts};
+use crate::contracts::pod_resources::{Side, totals_without_overhead};
 use crate::model::kind::{GroupResource, Kind};
 use crate::model::snapshot::Snapshot;
 use crate::model::status::ApiError;
@@ -96,7 +97,7 @@ pub fn check(snapshot: &dyn Snapshot, kind: &Kind, object: &Value) -> Result<(),
             }
             ("Pod", "Pod") => check_bounds(
                 limit,
-                &RESOURCE_FIELDS.map(|side| pod_totals(spec, side)),
+                &[Side::Requests, Side::Limits].map(|side| totals_without_overhead(spec, side)),
                 &mut violations,
             ),
             (limit_type, kind) if limit_type == kind => check_bounds(

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::Value;
 
+use crate::contracts::pod_resources::{Side, totals};
 pub use crate::deprecated::quota::*;
 use crate::kinds::pod::qos_class;
 use crate::model::kind::Kind;
@@ -308,7 +309,7 @@ fn service_usage(spec: &Value) -> Amounts {
 }
 
 fn pod_usage(spec: &Value) -> Amounts {
-    let mut used = compute_usage(&pod_totals(spec, "requests"), &pod_totals(spec, "limits"));
+    let mut used = compute_usage(&totals(spec, Side::Requests), &totals(spec, Side::Limits));
     used.insert("pods".to_owned(), one());
     used
 }
@@ -333,55 +334,6 @@ fn compute_usage(requests: &Amounts, limits: &Amounts) -> Amounts {
         }
     }
     used
-}
-
-/// Returns a pod's total requests or limits. Containers run concurrently, init containers run sequentially, and a
-/// sidecar runs alongside everything that starts after it (`Spec:` KEP-753).
-pub(crate) fn pod_totals(spec: &Value, field: &str) -> Amounts {
-    let resources_of = |container: &Value| amounts(&container["resources"][field]);
-    let list = |name: &str| spec[name].as_array().cloned().unwrap_or_default();
-    let mut total = Amounts::new();
-    for container in list("containers") {
-        add(&mut total, &resources_of(&container));
-    }
-    let (mut sidecars, mut peak) = (Amounts::new(), Amounts::new());
-    for container in list("initContainers") {
-        let container_amounts = resources_of(&container);
-        let sidecar = container["restartPolicy"] == "Always";
-        for (name, amount) in &container_amounts {
-            let with_sidecars = sidecars.get(name).copied().unwrap_or(Quantity::ZERO).plus(*amount);
-            let peak_amount = peak.entry(name.clone()).or_insert(with_sidecars);
-            *peak_amount = (*peak_amount).max(with_sidecars);
-            if sidecar {
-                sidecars.insert(name.clone(), with_sidecars);
-            }
-        }
-        if sidecar {
-            add(&mut total, &container_amounts);
-        }
-    }
-    merge_max(&mut total, peak);
-    // Pod-level resources override the sum.
-    total.extend(amounts(&spec["resources"][field]));
-    let overhead = amounts(&spec["overhead"]);
-    if field == "limits" {
-        // Overhead is added only to resources that have a limit.
-        let limited: Amounts = overhead
-            .into_iter()
-            .filter(|(name, _)| total.contains_key(name))
-            .collect();
-        add(&mut total, &limited);
-    } else {
-        add(&mut total, &overhead);
-    }
-    total
-}
-
-fn merge_max(to: &mut Amounts, other: Amounts) {
-    for (name, amount) in other {
-        let entry = to.entry(name).or_insert(amount);
-        *entry = (*entry).max(amount);
-    }
 }
 
 /// Checks that every container specifies the resources that the quota limits.

@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 use super::quota::amounts;
-use crate::kinds::pod::effective_requests;
+use crate::contracts::pod_resources::{Side, total};
 use crate::model::kind::GroupResource;
 use crate::model::snapshot::Snapshot;
 use crate::model::status::{ApiError, Cause};
@@ -40,12 +40,10 @@ pub fn check(snapshot: &dyn Snapshot, new: &Value, old: &Value) -> Result<(), Ap
 }
 
 fn shortages(spec: &Value, allocatable: &Value) -> Vec<String> {
-    let mut requests = std::collections::BTreeMap::from_iter(effective_requests(spec));
-    requests.extend(amounts(&spec["resources"]["requests"]));
-    let lists = [requests, amounts(&spec["overhead"]), amounts(allocatable)];
+    let allocatable = amounts(allocatable);
     let shortage = |name: &str, unit: fn(Quantity) -> i64| {
-        let [request, overhead, allocatable] = lists.each_ref().map(|list| list.get(name).copied().map_or(0, unit));
-        let requested = request.saturating_add(overhead);
+        let requested = unit(total(spec, Side::Requests, name));
+        let allocatable = allocatable.get(name).copied().map_or(0, unit);
         (requested > allocatable).then(|| format!("{name}, requested: {requested}, allocatable: {allocatable}"))
     };
     shortage("cpu", Quantity::millis)

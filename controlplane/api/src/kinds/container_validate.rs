@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::field::Field;
 use super::pod::{os, resources};
 use super::volume_validate::{field_reference, local_path, resource_reference};
+use crate::contracts::pod_resources::is_sidecar;
 use crate::values::json::{count, flag, has, items, number, str_field};
 use crate::values::names;
 use crate::values::problem::{Path, Problems};
@@ -75,7 +76,7 @@ pub(super) fn init_containers(pod: &PodContext<'_>, path: &Path, problems: &mut 
             seen.insert(name);
         }
         validate_host_ports(std::iter::once(container), &path, problems);
-        let sidecar = str_field(container, "restartPolicy") == "Always";
+        let sidecar = is_sidecar(container);
         if sidecar {
             validate_lifecycle(container, pod.spec, &at, problems);
             validate_probes(container, pod.spec, &at, problems);

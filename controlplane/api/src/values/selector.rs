@@ -28,6 +28,28 @@ pub enum Operator {
     LessThan,
 }
 
+impl Operator {
+    /// Compares a label's value with the `values` of a requirement. `None` means that the label is absent.
+    #[inline]
+    pub(crate) fn holds<'a>(self, value: Option<&str>, mut values: impl Iterator<Item = &'a str>) -> bool {
+        let number = |text: Option<&str>| text?.parse::<i64>().ok();
+        match self {
+            Self::Equals | Self::DoubleEquals | Self::In => {
+                value.is_some_and(|value| values.any(|listed| listed == value))
+            }
+            Self::NotEquals | Self::NotIn => value.is_none_or(|value| values.all(|listed| listed != value)),
+            Self::Exists => value.is_some(),
+            Self::DoesNotExist => value.is_none(),
+            Self::GreaterThan => number(value)
+                .zip(number(values.next()))
+                .is_some_and(|(value, bound)| value > bound),
+            Self::LessThan => number(value)
+                .zip(number(values.next()))
+                .is_some_and(|(value, bound)| value < bound),
+        }
+    }
+}
+
 /// One condition on one label.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Requirement {
@@ -41,24 +63,7 @@ pub struct Requirement {
 impl Requirement {
     /// Returns whether a label value satisfies the requirement. `None` means that the label is absent.
     pub fn matches(&self, value: Option<&str>) -> bool {
-        let is_listed = |value: &str| self.values.iter().any(|wanted| wanted == value);
-        match self.operator {
-            Operator::Equals | Operator::DoubleEquals | Operator::In => value.is_some_and(is_listed),
-            Operator::NotEquals | Operator::NotIn => !value.is_some_and(is_listed),
-            Operator::Exists => value.is_some(),
-            Operator::DoesNotExist => value.is_none(),
-            Operator::GreaterThan | Operator::LessThan => {
-                let number = |text: &str| text.parse::<i64>().ok();
-                match (
-                    value.and_then(number),
-                    self.values.first().and_then(|text| number(text)),
-                ) {
-                    (Some(left), Some(right)) if self.operator == Operator::GreaterThan => left > right,
-                    (Some(left), Some(right)) => left < right,
-                    _ => false,
-                }
-            }
-        }
+        self.operator.holds(value, self.values.iter().map(String::as_str))
     }
 
     fn check(&self) -> Result<(), SelectorError> {

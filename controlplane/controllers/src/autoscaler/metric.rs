@@ -8,6 +8,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use trierarch_api::json::{at, items, or, str_field, unset};
 use trierarch_api::kinds::autoscaler::source;
+use trierarch_api::pod_resources::is_sidecar;
 use trierarch_api::{GroupResource, LabelSelector, Object, Quantity, Registry, Snapshot};
 
 use super::startup::is_startup_usage;
@@ -302,8 +303,7 @@ impl Workload<'_> {
         let [mut measured, mut missing, mut starting] = [Load::default(); 3];
         for pod in self.pods.iter().filter(|pod| is_active(pod)) {
             let value = pod.value();
-            let sidecars =
-                items(&value["spec"], "initContainers").filter(|container| container["restartPolicy"] == "Always");
+            let sidecars = items(&value["spec"], "initContainers").filter(|container| is_sidecar(container));
             let requested = request(&value["spec"])
                 .filter(|_| metric_spec.get("container").is_none())
                 .or_else(|| {

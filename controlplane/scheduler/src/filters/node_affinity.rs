@@ -1,13 +1,17 @@
 //! Node selectors and node affinity.
 
+use trierarch_api::placement::{has_labels, term_matches};
+
 use crate::pod::{NodeRequirement, NodeTerm, PodInfo};
 use crate::snapshot::NodeRow;
 
 /// Returns whether the node matches the pod's node selector and required node affinity.
 pub fn matches_required(pod: &PodInfo, row: &NodeRow) -> bool {
-    pod.node_selector
+    let wanted = pod
+        .node_selector
         .iter()
-        .all(|(key, value)| row.labels.get(key) == Some(value))
+        .map(|(key, value)| (key.as_str(), value.as_str()));
+    has_labels(wanted, &row.labels)
         && pod
             .node_required
             .as_ref()
@@ -16,32 +20,18 @@ pub fn matches_required(pod: &PodInfo, row: &NodeRow) -> bool {
 
 /// Returns whether the node matches a term. An empty term matches no node.
 pub fn matches_term(term: &NodeTerm, row: &NodeRow) -> bool {
-    !(term.labels.is_empty() && term.names.is_empty())
-        && term
-            .labels
-            .iter()
-            .all(|requirement| meets_requirement(requirement, row.labels.get(&requirement.key).map(String::as_str)))
-        && term
-            .names
-            .iter()
-            .all(|requirement| requirement.key == "metadata.name" && meets_requirement(requirement, Some(&row.name)))
+    term_matches(
+        term.labels.iter().map(parts),
+        term.names.iter().map(parts),
+        &row.name,
+        &row.labels,
+    )
 }
 
-fn meets_requirement(requirement: &NodeRequirement, value: Option<&str>) -> bool {
-    let listed = || value.is_some_and(|value| requirement.values.iter().any(|listed| listed == value));
-    let numbers = || {
-        Some((
-            value?.parse::<i64>().ok()?,
-            requirement.values.first()?.parse::<i64>().ok()?,
-        ))
-    };
-    match requirement.operator.as_str() {
-        "In" => listed(),
-        "NotIn" => !listed(),
-        "Exists" => value.is_some(),
-        "DoesNotExist" => value.is_none(),
-        "Gt" => numbers().is_some_and(|(value, bound)| value > bound),
-        "Lt" => numbers().is_some_and(|(value, bound)| value < bound),
-        _ => false,
-    }
+fn parts(requirement: &NodeRequirement) -> (&str, &str, impl Iterator<Item = &str>) {
+    (
+        &requirement.key,
+        &requirement.operator,
+        requirement.values.iter().map(String::as_str),
+    )
 }

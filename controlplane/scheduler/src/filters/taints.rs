@@ -1,5 +1,7 @@
 //! Taints and tolerations (TaintToleration, NodeUnschedulable).
 
+use trierarch_api::placement;
+
 use crate::pod::{PodInfo, Toleration};
 use crate::snapshot::{NodeRow, Taint};
 
@@ -8,9 +10,9 @@ const UNSCHEDULABLE: &str = "node.kubernetes.io/unschedulable";
 /// Returns whether one of the tolerations matches the taint.
 pub fn tolerates(tolerations: &[Toleration], key: &str, value: &str, effect: &str) -> bool {
     tolerations.iter().any(|toleration| {
-        (toleration.effect.is_empty() || toleration.effect == effect)
-            && (toleration.key.is_empty() || toleration.key == key)
-            && (toleration.exists || (!toleration.key.is_empty() && toleration.value == value))
+        let operator = if toleration.exists { "Exists" } else { "Equal" };
+        placement::Toleration::new(&toleration.key, operator, &toleration.value, &toleration.effect)
+            .tolerates(key, value, effect)
     })
 }
 

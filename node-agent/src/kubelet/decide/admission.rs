@@ -3,12 +3,13 @@
 //! Nodes", nodeName).
 
 use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod, PodSpec, Taint, Toleration};
+use trierarch_api::placement;
 
 use super::isolation;
 use super::restart::is_sidecar;
 pub use crate::deprecated::kubelet_admission::*;
 use crate::kubelet::spec::{huge_pages, resources};
-use crate::pod::node_selector::selects;
+use crate::pod::node_selector::{labels, selects};
 use crate::pod::observed::PodFailure;
 use crate::pod::origin::is_static;
 use crate::pod::quantity::{ResourceList, get_millis};
@@ -130,12 +131,8 @@ fn predicate_failure(predicate: &str, why: &str) -> Rejection {
 }
 
 fn node_mismatch(spec: &PodSpec, node: &Node) -> Option<Rejection> {
-    let labels = node.metadata.labels.clone().unwrap_or_default();
-    let selected = spec
-        .node_selector
-        .iter()
-        .flatten()
-        .all(|(key, value)| labels.get(key) == Some(value));
+    let wanted = spec.node_selector.iter().flatten();
+    let selected = placement::has_labels(wanted.map(|(key, value)| (key.as_str(), value.as_str())), labels(node));
     let affinity = spec
         .affinity
         .as_ref()
@@ -190,18 +187,15 @@ fn untolerated_taint(spec: &PodSpec, node: &Node) -> Option<Rejection> {
 }
 
 fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
-    let (key, effect) = (
-        toleration.key.as_deref().unwrap_or_default(),
-        toleration.effect.as_deref().unwrap_or_default(),
-    );
-    let same_value = || toleration.value.as_deref().unwrap_or_default() == taint.value.as_deref().unwrap_or_default();
-    (effect.is_empty() || effect == taint.effect)
-        && (key.is_empty() || key == taint.key)
-        && match toleration.operator.as_deref().unwrap_or_default() {
-            "Exists" => true,
-            "" | "Equal" => !key.is_empty() && same_value(),
-            _ => false,
-        }
+    let [key, operator, value, effect] = [
+        &toleration.key,
+        &toleration.operator,
+        &toleration.value,
+        &toleration.effect,
+    ]
+    .map(|field| field.as_deref().unwrap_or_default());
+    let taint_value = taint.value.as_deref().unwrap_or_default();
+    placement::Toleration::new(key, operator, value, effect).tolerates(&taint.key, taint_value, &taint.effect)
 }
 
 #[cfg(test)]

@@ -1,12 +1,13 @@
 //! Restart policies: decides whether an exited container is restarted, and identifies sidecars.
 
 use k8s_openapi::api::core::v1::{Container, PodSpec};
+use trierarch_api::pod_resources::Role;
 
 use crate::pod::observed::ContainerRecord;
 
 /// Returns whether an init container is a sidecar, which keeps running alongside the regular containers.
 pub fn is_sidecar(container: &Container) -> bool {
-    container.restart_policy.as_deref() == Some("Always")
+    Role::of_init_container(container.restart_policy.as_deref()) == Role::Sidecar
 }
 
 /// Returns the pod's restart policy. The default is `Always`.

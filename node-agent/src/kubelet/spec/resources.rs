@@ -1,11 +1,12 @@
 //! Cgroup limits of pods and containers.
 
 use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements};
+use trierarch_api::Quantity;
+use trierarch_api::pod_resources::{Role, Side, Sum};
 use trierarch_runtime::spec::Resources;
 
 use super::qos::{self, QosClass};
-use crate::kubelet::decide::restart::is_sidecar;
-use crate::pod::quantity::{get_millis, get_units};
+use crate::pod::quantity::{ResourceList, get, get_millis, get_units};
 
 const PERIOD_US: i64 = 100_000;
 const MIN_QUOTA_US: i64 = 1000;
@@ -48,21 +49,23 @@ pub fn of_container(resources: Option<&ResourceRequirements>) -> Resources {
     }
 }
 
-/// Returns the cgroup limits of the whole pod: the sum over its containers, or the peak during initialization if that
-/// is larger. The pod is unlimited if any container is.
+/// Returns the cgroup limits of the whole pod, including its overhead. A pod without its own limit is unlimited if any
+/// container is.
 pub fn of_pod(pod: &Pod, pids_limit: i64) -> Resources {
     let Some(spec) = &pod.spec else {
         return Resources::default();
     };
-    let cpu_request =
-        total(spec, |c| amount(c, "cpu", false).unwrap_or(0)).max(pod_level(spec, "cpu", false).unwrap_or(0));
-    let cpu_limit = pod_level(spec, "cpu", true).or_else(|| total_limit_if_all_set(spec, "cpu"));
-    let memory_limit = pod_level(spec, "memory", true).or_else(|| total_limit_if_all_set(spec, "memory"));
+    // The overhead does not raise the weight of a best-effort pod.
+    let cpu_request = match qos::of_pod(pod) {
+        QosClass::BestEffort => 0,
+        QosClass::Burstable | QosClass::Guaranteed => request_millis(spec, "cpu"),
+    };
+    let cpu_limit = enforced_limit(spec, "cpu").map(Quantity::millis);
     Resources {
         cpu_shares: Some(shares(cpu_request)),
         cpu_quota_us: cpu_limit.and_then(quota_us),
         cpu_period_us: cpu_limit.map(|_| 100_000),
-        memory_limit_bytes: memory_limit.filter(|m| *m > 0).map(|millis| millis / 1000),
+        memory_limit_bytes: enforced_limit(spec, "memory").map(Quantity::units),
         pids_limit: Some(pids_limit),
         ..Resources::default()
     }
@@ -73,64 +76,54 @@ pub fn pod_memory_limit(pod: &Pod) -> Option<i64> {
     of_pod(pod, -1).memory_limit_bytes
 }
 
-/// Returns the pod's total request for a resource, in milli-units: the sum over its containers or the peak during
-/// initialization, whichever is larger, plus the pod overhead.
+/// Returns the pod's total request for a resource, in milli-units.
 pub fn request_millis(spec: &PodSpec, name: &str) -> i64 {
-    let containers = total(spec, |container| amount(container, name, false).unwrap_or(0));
-    pod_level(spec, name, false)
-        .unwrap_or(containers)
-        .saturating_add(get_millis(spec.overhead.as_ref(), name).unwrap_or(0))
+    total(spec, Side::Requests, name).millis()
 }
 
 /// Returns the pod's ephemeral storage limit in bytes, if any of its containers has one. Containers without a limit add
 /// nothing.
 pub(crate) fn disk_limit(spec: &PodSpec) -> Option<i64> {
-    let container_limit =
-        |container: &Container| get_units(container.resources.as_ref()?.limits.as_ref(), "ephemeral-storage");
-    Some(total(spec, |container| container_limit(container).unwrap_or(0))).filter(|bytes| *bytes > 0)
+    Some(total(spec, Side::Limits, "ephemeral-storage").units()).filter(|bytes| *bytes > 0)
 }
 
-fn pod_level(spec: &PodSpec, name: &str, is_limit: bool) -> Option<i64> {
-    let resources = spec.resources.as_ref()?;
-    get_millis(
-        if is_limit {
-            resources.limits.as_ref()
-        } else {
-            resources.requests.as_ref()
-        },
-        name,
-    )
+/// Returns the pod's total limit, if the pod itself or every one of its containers has a limit.
+fn enforced_limit(spec: &PodSpec, name: &str) -> Option<Quantity> {
+    let is_limited = |resources: Option<&ResourceRequirements>| {
+        get(list(resources, Side::Limits), name).is_some_and(|limit| limit > Quantity::ZERO)
+    };
+    let is_enforced = is_limited(spec.resources.as_ref())
+        || containers(spec).all(|(_, container)| is_limited(container.resources.as_ref()));
+    is_enforced
+        .then(|| total(spec, Side::Limits, name))
+        .filter(|limit| !limit.is_zero())
 }
 
-fn amount(container: &Container, name: &str, is_limit: bool) -> Option<i64> {
-    let resources = container.resources.as_ref()?;
-    let limits = get_millis(resources.limits.as_ref(), name);
-    if is_limit {
-        limits
-    } else {
-        get_millis(resources.requests.as_ref(), name).or(limits)
-    }
-}
-
-fn total_limit_if_all_set(spec: &PodSpec, name: &str) -> Option<i64> {
-    let containers = || spec.containers.iter().chain(spec.init_containers.iter().flatten());
-    containers()
-        .all(|c| amount(c, name, true).is_some_and(|v| v > 0))
-        .then(|| total(spec, |c| amount(c, name, true).unwrap_or(0)))
-}
-
-fn total(spec: &PodSpec, amount_of: impl Fn(&Container) -> i64) -> i64 {
-    let mut sidecars = 0;
-    let mut peak = 0;
-    for container in spec.init_containers.iter().flatten() {
-        if is_sidecar(container) {
-            sidecars += amount_of(container);
-            peak = peak.max(sidecars);
-        } else {
-            peak = peak.max(sidecars + amount_of(container));
+fn total(spec: &PodSpec, side: Side, name: &str) -> Quantity {
+    let mut sum = Sum::default();
+    for (role, container) in containers(spec) {
+        let amount = |side| get(list(container.resources.as_ref(), side), name);
+        // A limit without a request counts as both.
+        if let Some(amount) = amount(side).or_else(|| amount(Side::Limits)) {
+            sum.count(role, amount);
         }
     }
-    peak.max(sidecars + spec.containers.iter().map(amount_of).sum::<i64>())
+    let pod_level = get(list(spec.resources.as_ref(), side), name);
+    sum.of_pod(side, pod_level, get(spec.overhead.as_ref(), name))
+}
+
+fn list(resources: Option<&ResourceRequirements>, side: Side) -> Option<&ResourceList> {
+    if side == Side::Limits {
+        resources?.limits.as_ref()
+    } else {
+        resources?.requests.as_ref()
+    }
+}
+
+fn containers(spec: &PodSpec) -> impl Iterator<Item = (Role, &Container)> {
+    let init = spec.init_containers.iter().flatten();
+    init.map(|container| (Role::of_init_container(container.restart_policy.as_deref()), container))
+        .chain(spec.containers.iter().map(|container| (Role::Regular, container)))
 }
 
 /// Returns the path of a pod's cgroup, relative to the node's cgroup.
@@ -233,5 +226,28 @@ mod tests {
             (pod_pids_max(Some(32_768), Some(500_000)), pod_pids_max(None, None)),
             (16_384, -1)
         );
+    }
+
+    #[test]
+    fn the_pod_cgroup_includes_the_overhead() {
+        let pod = |resources| -> Pod {
+            let overhead = json!({"cpu": "250m", "memory": "16Mi", "ephemeral-storage": "1Mi"});
+            let spec = json!({"containers": [{"name": "a", "resources": resources}], "overhead": overhead});
+            serde_json::from_value(json!({"spec": spec})).unwrap()
+        };
+        let cgroup = |pod: &Pod| {
+            let resources = of_pod(pod, 10);
+            (
+                resources.cpu_shares,
+                resources.cpu_quota_us,
+                resources.memory_limit_bytes,
+            )
+        };
+        let limited = pod(json!({"limits": {"cpu": "1", "memory": "64Mi", "ephemeral-storage": "2Mi"}}));
+        assert_eq!(cgroup(&limited), (Some(1280), Some(125_000), Some(80 << 20)));
+        assert_eq!(limited.spec.as_ref().and_then(disk_limit), Some(3 << 20));
+        let best_effort = pod(json!({}));
+        assert_eq!(cgroup(&best_effort), (Some(2), None, None));
+        assert_eq!(best_effort.spec.as_ref().and_then(disk_limit), None);
     }
 }

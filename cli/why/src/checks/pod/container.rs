@@ -4,6 +4,7 @@ use std::fmt;
 
 use serde_json::Value;
 use trierarch_api::json::{items, number, str_field};
+use trierarch_api::pod_resources::is_sidecar;
 
 use crate::checks::SLOW_SECONDS;
 use crate::finding::{Cause, Finding, Fix};
@@ -53,7 +54,7 @@ impl<'a> Container<'a> {
 
     /// Returns whether this is an init container other than a sidecar.
     pub(super) fn runs_once(self) -> bool {
-        self.is_init && self.spec["restartPolicy"] != "Always"
+        self.is_init && !is_sidecar(self.spec)
     }
 
     pub(super) fn image(self) -> &'a str {

@@ -4,8 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use trierarch_api::json::{flag, items, members, str_field, texts};
-use trierarch_api::placement::tolerates;
-use trierarch_api::selector::{Operator, Requirement};
+use trierarch_api::placement::{meets_affinity, selects_node, tolerates};
 
 use super::scheduling::{REQUIRED, claims};
 use crate::checks::node;
@@ -64,8 +63,7 @@ fn without_nodes<'a>(view: &View<'a>, pod: &'a Item, verdict: &str) -> Finding {
 }
 
 fn admits(spec: &Value, node: &Item) -> bool {
-    members(spec, "nodeSelector").all(|(key, value)| has_label(node, key, value))
-        && selects(&spec["affinity"]["nodeAffinity"][REQUIRED], node)
+    meets_affinity(spec, &node.name, &node.labels)
 }
 
 fn has_label(node: &Item, key: &str, value: &Value) -> bool {
@@ -74,33 +72,7 @@ fn has_label(node: &Item, key: &str, value: &Value) -> bool {
 
 /// Returns whether a `NodeSelector` matches a node.
 fn selects(selector: &Value, node: &Item) -> bool {
-    let term_matches = |term: &Value| {
-        items(term, "matchExpressions").all(|rule| satisfies(rule, node.labels.get(str_field(rule, "key"))))
-            && items(term, "matchFields").all(|rule| satisfies(rule, Some(&node.name)))
-            && items(term, "matchExpressions")
-                .chain(items(term, "matchFields"))
-                .next()
-                .is_some()
-    };
-    selector.is_null() || items(selector, "nodeSelectorTerms").any(term_matches)
-}
-
-fn satisfies(rule: &Value, value: Option<&String>) -> bool {
-    let operator = match str_field(rule, "operator") {
-        "In" => Operator::In,
-        "NotIn" => Operator::NotIn,
-        "Exists" => Operator::Exists,
-        "Gt" => Operator::GreaterThan,
-        "Lt" => Operator::LessThan,
-        _ => Operator::DoesNotExist,
-    };
-    let values = texts(rule, "values").map(str::to_owned).collect();
-    Requirement {
-        key: String::new(),
-        operator,
-        values,
-    }
-    .matches(value.map(String::as_str))
+    selects_node(selector, &node.name, &node.labels)
 }
 
 /// Describes a label selector or a node selector term.

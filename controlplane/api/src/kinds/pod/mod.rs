@@ -10,12 +10,13 @@ pub(super) mod update;
 pub(super) mod volume_warnings;
 
 use std::borrow::Cow;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use super::{pod_spec, pod_validate};
+use crate::contracts::pod_resources::{Side, container_totals, is_sidecar};
 use crate::contracts::pull_progress;
 use crate::model::kind::Subresource;
 use crate::model::rules::{
@@ -123,55 +124,7 @@ fn default(pod: &mut Value) {
 /// Returns a pod's effective requests: the sum over the containers that run concurrently, or the peak during
 /// initialization if that is greater.
 pub fn effective_requests(spec: &Value) -> Vec<(String, Quantity)> {
-    container_totals(spec, "requests").into_iter().collect()
-}
-
-/// Adds up the containers' `requests` or `limits` as [`effective_requests`] describes.
-fn container_totals(spec: &Value, list: &str) -> BTreeMap<String, Quantity> {
-    #[derive(Clone, Copy)]
-    struct Sums {
-        running: Quantity,
-        sidecars: Quantity,
-        peak: Quantity,
-    }
-    const ZERO_SUMS: Sums = Sums {
-        running: Quantity::ZERO,
-        sidecars: Quantity::ZERO,
-        peak: Quantity::ZERO,
-    };
-    fn amounts<'a>(container: &'a Value, list: &str) -> impl Iterator<Item = (&'a String, Quantity)> {
-        let amounts = container["resources"][list].as_object().into_iter().flatten();
-        amounts.map(|(name, amount)| {
-            (
-                name,
-                amount
-                    .as_str()
-                    .and_then(|text| text.parse().ok())
-                    .unwrap_or(Quantity::ZERO),
-            )
-        })
-    }
-    let mut sums: BTreeMap<&String, Sums> = BTreeMap::new();
-    for container in items(spec, "initContainers") {
-        let sidecar = str_field(container, "restartPolicy") == "Always";
-        for (name, amount) in amounts(container, list) {
-            let sum = sums.entry(name).or_insert(ZERO_SUMS);
-            let with_sidecars = sum.sidecars.plus(amount);
-            sum.peak = sum.peak.max(with_sidecars);
-            if sidecar {
-                sum.sidecars = with_sidecars;
-            }
-        }
-    }
-    for container in items(spec, "containers") {
-        for (name, amount) in amounts(container, list) {
-            let sum = sums.entry(name).or_insert(ZERO_SUMS);
-            sum.running = sum.running.plus(amount);
-        }
-    }
-    sums.into_iter()
-        .map(|(name, sum)| (name.clone(), sum.running.plus(sum.sidecars).max(sum.peak)))
-        .collect()
+    container_totals(spec, Side::Requests).into_iter().collect()
 }
 
 /// `Guaranteed`, `Burstable` or `BestEffort` (`Spec:` Kubernetes "Pod Quality of Service Classes").
@@ -336,13 +289,11 @@ fn summary(pod: &Value) -> Summary {
         "SchedulingGated".clone_into(&mut out.reason);
     }
     let sidecars: BTreeSet<&str> = items(spec, "initContainers")
-        .filter(|c| c["restartPolicy"] == "Always")
+        .filter(|c| is_sidecar(c))
         .map(|c| str_field(c, "name"))
         .collect();
     let init_count = items(spec, "initContainers").count();
-    out.total += items(spec, "initContainers")
-        .filter(|c| c["restartPolicy"] == "Always")
-        .count();
+    out.total += items(spec, "initContainers").filter(|c| is_sidecar(c)).count();
     let (mut sidecar_restarts, mut sidecar_last) = (0, String::new());
     let mut initializing = false;
     for (index, container) in items(status, "initContainerStatuses").enumerate() {

@@ -3,6 +3,7 @@
 use serde_json::Value;
 
 use super::{annotations, qos_class, resources};
+use crate::contracts::pod_resources::is_sidecar;
 use crate::kinds::field::{Field, whole_object};
 use crate::model::rules::copy_field;
 use crate::values::json::{count, has, items, items_mut, members, str_field};
@@ -85,9 +86,9 @@ pub(super) fn validate(new: &Value, old: &Value, problems: &mut Problems) {
 /// Returns whether the resources of a regular container or of a sidecar change.
 fn resizes_container(after: &Value, before: &Value) -> bool {
     CONTAINER_LISTS.into_iter().any(|list| {
-        items(after, list).zip(items(before, list)).any(|(new, old)| {
-            (list == "containers" || new["restartPolicy"] == "Always") && new["resources"] != old["resources"]
-        })
+        items(after, list)
+            .zip(items(before, list))
+            .any(|(new, old)| (list == "containers" || is_sidecar(new)) && new["resources"] != old["resources"])
     })
 }
 

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::container_totals;
 use crate::admission::quota::{amounts, to_json};
+use crate::contracts::pod_resources::{Side, container_totals};
 use crate::kinds::field::Field;
 use crate::kinds::resource_names::{self, allows_overcommit, is_huge_pages};
 use crate::values::json::{has, set};
@@ -29,13 +29,13 @@ pub(super) fn default_pod_level(spec: &mut Value) {
     if requests.is_empty() && limits.is_empty() {
         return;
     }
-    let total_limits = container_totals(spec, "limits");
+    let total_limits = container_totals(spec, Side::Limits);
     for (name, total) in &total_limits {
         if is_huge_pages(name) && !requests.contains_key(name) {
             limits.entry(name.clone()).or_insert(*total);
         }
     }
-    let total_requests = container_totals(spec, "requests")
+    let total_requests = container_totals(spec, Side::Requests)
         .into_iter()
         .filter(|(name, _)| !is_huge_pages(name));
     for (name, amount) in total_requests
@@ -144,8 +144,9 @@ pub(crate) fn validate_pod_level(spec: Field<'_, '_>, claims: &BTreeSet<&str>, p
     }
     validate(resources, Level::Pod, problems);
     validate_claim_uses(resources, claims, problems);
-    for list in ["requests", "limits"] {
-        let totals = container_totals(spec.value, list);
+    for side in [Side::Requests, Side::Limits] {
+        let list = side.field();
+        let totals = container_totals(spec.value, side);
         for (name, amount) in resources
             .entries(list)
             .filter(|(name, _)| list == "requests" || is_huge_pages(name))
