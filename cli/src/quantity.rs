@@ -1,57 +1,36 @@
-//! Parses and formats CPU and memory quantities for the command line.
+//! Reads and formats the CPU and memory quantities of command-line options.
+
+use trierarch_api::quantity::{Format, Quantity};
 
 /// Parses a Kubernetes CPU quantity (`2`, `1.5`, `500m`) into millicores.
 ///
 /// # Errors
-/// Returns a message for the user if `text` is not a valid quantity.
+/// Returns a message for the user if `text` is not a valid quantity, or is finer than a millicore.
 pub fn cpu_millis(text: &str) -> Result<u64, String> {
-    let invalid_message = || format!("{text:?} is not a valid CPU quantity: use a value such as 2, 1.5 or 500m");
-    if let Some(millis) = text.strip_suffix('m') {
-        return millis
-            .parse()
-            .map_err(|_invalid: std::num::ParseIntError| invalid_message());
-    }
-    let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
-    if fraction.len() > 3 || (whole.is_empty() && fraction.is_empty()) {
-        return Err(invalid_message());
-    }
-    let number = |digits: &str| {
-        if digits.is_empty() {
-            Ok(0)
-        } else {
-            digits.parse::<u64>().map_err(|_invalid| invalid_message())
-        }
-    };
-    Ok(number(whole)? * 1000 + number(&format!("{fraction:0<3}"))?)
+    parse(text)
+        .filter(|cpu| cpu.rounded_to_millis() == *cpu)
+        .and_then(|cpu| u64::try_from(cpu.millis()).ok())
+        .ok_or_else(|| format!("{text:?} is not a valid CPU quantity: use a value such as 2, 1.5 or 500m"))
 }
 
-/// Parses a Kubernetes memory quantity (`512Mi`, `2Gi`, `1000000`) into bytes.
+/// Parses a Kubernetes memory quantity (`512Mi`, `1.5Gi`, `1000000`) into bytes.
 ///
 /// # Errors
-/// Returns a message for the user if `text` is not a valid quantity.
+/// Returns a message for the user if `text` is not a valid quantity, or counts fractions of a byte.
 pub fn bytes(text: &str) -> Result<u64, String> {
-    let end = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
-    let (digits, unit) = text.split_at(end);
-    let factor: u64 = match unit {
-        "" => 1,
-        "k" => 1000,
-        "M" => 1_000_000,
-        "G" => 1_000_000_000,
-        "Ki" => 1 << 10,
-        "Mi" => 1 << 20,
-        "Gi" => 1 << 30,
-        "Ti" => 1 << 40,
-        _ => {
-            return Err(format!(
-                "{text:?} is not a valid memory quantity: use a value such as 512Mi or 2Gi"
-            ));
-        }
-    };
-    digits
-        .parse::<u64>()
-        .ok()
-        .and_then(|number| number.checked_mul(factor))
+    // `512m` is half a byte and almost certainly a mistake, whereas `1.1Gi` only needs rounding.
+    parse(text)
+        .filter(|size| !text.ends_with('m') && (size.is_integer() || size.format() == Format::BinarySi))
+        .and_then(|size| u64::try_from(size.units()).ok())
         .ok_or_else(|| format!("{text:?} is not a valid memory quantity: use a value such as 512Mi or 2Gi"))
+}
+
+/// Parses a quantity that has a number. The API reads a suffix alone, such as `Gi`, as zero.
+fn parse(text: &str) -> Option<Quantity> {
+    let has_number = text
+        .trim_start_matches(['+', '.'])
+        .starts_with(|first: char| first.is_ascii_digit());
+    text.parse().ok().filter(|_| has_number)
 }
 
 /// Formats millicores as a number of CPUs: `1`, `1.5`.
@@ -80,5 +59,38 @@ mod tests {
             (show_cpu(1000), show_cpu(1500), show_cpu(250)),
             ("1".to_owned(), "1.5".to_owned(), "0.25".to_owned())
         );
+    }
+
+    #[test]
+    fn every_suffix_has_its_kubernetes_meaning() {
+        for (text, expected) in [
+            ("0", 0),
+            ("007", 7),
+            ("3k", 3_000),
+            ("3M", 3_000_000),
+            ("3G", 3_000_000_000),
+            ("3T", 3_000_000_000_000),
+            ("3Ki", 3 << 10),
+            ("3Ti", 3 << 40),
+            ("1.5Gi", 3 << 29),
+            ("1.1Ki", 1127),
+            ("0.5G", 500_000_000),
+            ("1e6", 1_000_000),
+        ] {
+            assert_eq!(bytes(text), Ok(expected), "{text}");
+        }
+        for (text, expected) in [("0", 0), ("2.", 2000), ("+2", 2000), ("+5m", 5), ("0.001", 1)] {
+            assert_eq!(cpu_millis(text), Ok(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn likely_mistakes_are_refused() {
+        for text in ["512m", "2000m", "1.5", "Gi", "-1Gi", "2g", "2 Gi"] {
+            assert!(bytes(text).is_err(), "{text}");
+        }
+        for text in ["m", ".", "-1", "0.5m"] {
+            assert!(cpu_millis(text).is_err(), "{text}");
+        }
     }
 }

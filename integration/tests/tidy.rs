@@ -281,7 +281,8 @@ fn the_architecture_doc_lists_every_crate() {
 fn crates_depend_only_on_allowed_workspace_crates() {
     for (manifest, allowed) in [
         ("controlplane/tls/Cargo.toml", &[][..]),
-        ("controlplane/api/Cargo.toml", &["trierarch-tls"]),
+        ("controlplane/api/Cargo.toml", &["trierarch-duration", "trierarch-tls"]),
+        ("controlplane/duration/Cargo.toml", &[]),
         ("raft/Cargo.toml", &[]),
         ("cli/console/Cargo.toml", &["trierarch-api", "trierarch-runtime"]),
         (
@@ -301,7 +302,10 @@ fn crates_depend_only_on_allowed_workspace_crates() {
         ),
         ("node-agent/runtime/Cargo.toml", &[]),
         ("node-agent/network/Cargo.toml", &[]),
-        ("node-agent/images/Cargo.toml", &["trierarch-runtime", "trierarch-tls"]),
+        (
+            "node-agent/images/Cargo.toml",
+            &["trierarch-duration", "trierarch-runtime", "trierarch-tls"],
+        ),
         ("controlplane/client/Cargo.toml", &["trierarch-api", "trierarch-tls"]),
         (
             "controlplane/scheduler/Cargo.toml",

@@ -66,7 +66,7 @@ pub fn format_port(port: &HostPort) -> String {
 pub fn parse_memory(text: &str) -> Result<u64, String> {
     let lower = text
         .strip_suffix(['k', 'm', 'g', 'b'])
-        .filter(|digits| !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit()));
+        .filter(|digits| !digits.is_empty() && digits.bytes().all(|b| b.is_ascii_digit() || b == b'.'));
     match (lower, text.chars().last()) {
         (Some(digits), Some('k')) => crate::quantity::bytes(&format!("{digits}Ki")),
         (Some(digits), Some('m')) => crate::quantity::bytes(&format!("{digits}Mi")),

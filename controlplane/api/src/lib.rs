@@ -1,8 +1,9 @@
 //! The object model of Kubernetes v1.37. Kinds are described by data, objects are canonical JSON, and rules are pure
 //! functions.
 //!
-//! Any crate may depend on this one, and of the workspace it uses only `trierarch-tls`. It has no async code, does no
-//! I/O, reads no clock and generates no random values: times, UIDs and names are passed as arguments.
+//! Any crate may depend on this one, and of the workspace it uses only `trierarch-tls` and `trierarch-duration`. It
+//! has no async code, does no I/O, reads no clock and generates no random values: times, UIDs and names are passed as
+//! arguments.
 //!
 //! Start with [`kind`] (resource types), [`object`] (stored objects), [`rules`] (defaulting and validation hooks) and
 //! [`status`] (API errors). Then:

@@ -4,16 +4,14 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::str::FromStr;
 
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 /// An IPv4 address with a prefix length. The address keeps its host bits, so that the value also serves as an interface
 /// address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
-pub struct Cidr {
-    address: Ipv4Addr,
-    prefix: u8,
-}
+pub struct Cidr(Ipv4Net);
 
 /// The error returned when a string is not a valid [`Cidr`].
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -25,56 +23,53 @@ pub struct CidrError {
 impl Cidr {
     /// Creates a block. Returns `None` if the prefix is longer than 32.
     pub fn new(address: Ipv4Addr, prefix: u8) -> Option<Cidr> {
-        (prefix <= 32).then_some(Cidr { address, prefix })
+        Ipv4Net::new(address, prefix).ok().map(Cidr)
     }
 
     /// A block of one address.
     pub fn host(address: Ipv4Addr) -> Cidr {
-        Cidr { address, prefix: 32 }
+        Cidr(address.into())
     }
 
     /// The address as it was given, host bits included.
     pub fn address(&self) -> Ipv4Addr {
-        self.address
+        self.0.addr()
     }
 
     /// The prefix length, 0 to 32.
     pub fn prefix(&self) -> u8 {
-        self.prefix
+        self.0.prefix_len()
     }
 
     /// The netmask as a number, host order.
     pub fn mask(&self) -> u32 {
-        u32::MAX.checked_shl(32 - u32::from(self.prefix)).unwrap_or(0)
+        self.0.netmask().into()
     }
 
     /// The first address of the block.
     pub fn network(&self) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.address) & self.mask())
+        self.0.network()
     }
 
     /// The last address of the block.
     pub fn last(&self) -> Ipv4Addr {
-        Ipv4Addr::from(u32::from(self.address) | !self.mask())
+        self.0.broadcast()
     }
 
     /// The same block with the host bits cleared.
     pub fn masked(&self) -> Cidr {
-        Cidr {
-            address: self.network(),
-            prefix: self.prefix,
-        }
+        Cidr(self.0.trunc())
     }
 
     /// True if the address lies in the block.
     pub fn contains(&self, address: Ipv4Addr) -> bool {
-        u32::from(address) & self.mask() == u32::from(self.network())
+        self.0.contains(&address)
     }
 }
 
 impl fmt::Display for Cidr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.address, self.prefix)
+        write!(f, "{}", self.0)
     }
 }
 
@@ -82,6 +77,7 @@ impl FromStr for Cidr {
     type Err = CidrError;
 
     fn from_str(text: &str) -> Result<Cidr, CidrError> {
+        // The parser of ipnet accepts leading zeros in an address, which other programs read as octal numbers.
         let bad = || CidrError { text: text.to_owned() };
         let (address, prefix) = text.split_once('/').ok_or_else(bad)?;
         let address = address.parse().map_err(|_parse| bad())?;
@@ -122,7 +118,15 @@ mod tests {
 
     #[test]
     fn invalid_cidrs_are_rejected() {
-        for text in ["", "10.0.0.0", "10.0.0.0/33", "10.0.0/8", "fd00::/64", "10.0.0.0/-1"] {
+        for text in [
+            "",
+            "10.0.0.0",
+            "10.0.0.0/33",
+            "10.0.0/8",
+            "fd00::/64",
+            "10.0.0.0/-1",
+            "010.0.0.0/8",
+        ] {
             assert!(text.parse::<Cidr>().is_err(), "{text}");
         }
     }

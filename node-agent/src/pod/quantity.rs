@@ -9,48 +9,8 @@ pub type ResourceList = BTreeMap<String, Quantity>;
 
 /// Parses a quantity into nano-units. Returns `None` if the text is not a valid quantity.
 pub fn nanos(text: &str) -> Option<i128> {
-    let text = text.trim();
-    let split = text
-        .find(|c: char| !(c.is_ascii_digit() || matches!(c, '.' | '+' | '-')))
-        .unwrap_or(text.len());
-    let (number, suffix) = text.split_at(split);
-    let (scale_num, scale_den): (i128, i128) = match suffix {
-        "" => (1, 1),
-        "n" => (1, 1_000_000_000),
-        "u" => (1, 1_000_000),
-        "m" => (1, 1_000),
-        "k" => (1_000, 1),
-        "M" => (1_000_000, 1),
-        "G" => (1_000_000_000, 1),
-        "T" => (1_000_000_000_000, 1),
-        "P" => (1_000_000_000_000_000, 1),
-        "E" => (1_000_000_000_000_000_000, 1),
-        "Ki" => (1 << 10, 1),
-        "Mi" => (1 << 20, 1),
-        "Gi" => (1 << 30, 1),
-        "Ti" => (1 << 40, 1),
-        "Pi" => (1 << 50, 1),
-        "Ei" => (1 << 60, 1),
-        exponent => {
-            let power: i32 = exponent.strip_prefix(['e', 'E'])?.parse().ok()?;
-            let magnitude = 10i128.checked_pow(power.unsigned_abs())?;
-            if power >= 0 { (magnitude, 1) } else { (1, magnitude) }
-        }
-    };
-    let (negative, digits) = match number.strip_prefix('-') {
-        Some(rest) => (true, rest),
-        None => (false, number.strip_prefix('+').unwrap_or(number)),
-    };
-    let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-    if whole.is_empty() && fraction.is_empty() {
-        return None;
-    }
-    let mantissa: i128 = format!("{whole}{fraction}").parse().ok()?;
-    let denominator = 10i128
-        .checked_pow(u32::try_from(fraction.len()).ok()?)?
-        .checked_mul(scale_den)?;
-    let value = mantissa.checked_mul(scale_num)?.checked_mul(1_000_000_000)? / denominator;
-    Some(if negative { -value } else { value })
+    let quantity: trierarch_api::Quantity = text.trim().parse().ok()?;
+    Some(quantity.nanos())
 }
 
 /// Returns the amount in milli-units, rounded up and clamped to the range of `i64`.

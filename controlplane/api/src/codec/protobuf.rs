@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::{Map, Number, Value};
+use trierarch_duration::parse_nanos;
 
 use crate::codec::decode::budget::{Budget, Excess};
 use crate::codec::decode::{Unreadable, micro_time, time_text};
@@ -779,7 +780,7 @@ fn put_single(out: &mut Vec<u8>, number: u32, value: &Value, kind: &Type) {
             put_number(&mut message, 1, time.as_second().cast_unsigned());
             put_number(&mut message, 2, i64::from(time.subsec_nanosecond()).cast_unsigned());
         }
-        Type::Duration => put_number(&mut message, 1, parse_duration(text).cast_unsigned()),
+        Type::Duration => put_number(&mut message, 1, parse_nanos(text).unwrap_or(0).cast_unsigned()),
         Type::Any => put_bytes(&mut message, 1, value.to_string().as_bytes()),
         Type::Struct(reference) => {
             if reference.schema().accepts_alternative(&Value::Bool(true)) {
@@ -791,36 +792,6 @@ fn put_single(out: &mut Vec<u8>, number: u32, value: &Value, kind: &Type) {
         Type::List(_) | Type::Map(_) | Type::Named(_) => return,
     }
     put_bytes(out, number, &message);
-}
-
-/// Parses the format that [`format_duration`] produces.
-fn parse_duration(text: &str) -> i64 {
-    let (sign, mut rest) = text.strip_prefix('-').map_or((1.0, text), |rest| (-1.0, rest));
-    let mut nanos = 0.0;
-    while !rest.is_empty() {
-        let end = rest
-            .find(|c: char| !c.is_ascii_digit() && c != '.')
-            .unwrap_or(rest.len());
-        let (number, tail) = rest.split_at(end);
-        let end = tail.find(|c: char| c.is_ascii_digit()).unwrap_or(tail.len());
-        let (unit, tail) = tail.split_at(end);
-        let factor = match unit {
-            "h" => 3.6e12,
-            "m" => 6e10,
-            "s" => 1e9,
-            "ms" => 1e6,
-            "µs" | "us" => 1e3,
-            _ => 1.0,
-        };
-        nanos += number.parse::<f64>().unwrap_or(0.0) * factor;
-        rest = tail;
-    }
-    #[expect(
-        clippy::cast_possible_truncation,
-        reason = "a float saturates when it becomes an integer"
-    )]
-    let rounded = (sign * nanos).round() as i64;
-    rounded
 }
 
 #[cfg(test)]

@@ -20,44 +20,7 @@ const SCHEMA_UNITS: [(&[&str], &str, i64); 8] = [
 /// # Errors
 /// Returns Go's message.
 pub fn parse(text: &str) -> Result<SignedDuration, String> {
-    let invalid = || format!("time: invalid duration {text:?}");
-    let mut rest = text.strip_prefix(['+', '-']).unwrap_or(text);
-    if rest == "0" {
-        return Ok(SignedDuration::ZERO);
-    }
-    let sign = if text.starts_with('-') { -1 } else { 1 };
-    let mut total: i64 = 0;
-    loop {
-        let (whole, after) = split_digits(rest);
-        let (fraction, after) = after.strip_prefix('.').map_or(("", after), split_digits);
-        if whole.is_empty() && fraction.is_empty() {
-            return Err(invalid());
-        }
-        let whole: i64 = if whole.is_empty() {
-            0
-        } else {
-            whole.parse().ok().ok_or_else(invalid)?
-        };
-        let (unit, after) = split_while(after, |next| next != '.' && !next.is_ascii_digit());
-        let unit_nanos = match unit {
-            "ns" => 1,
-            "us" | "\u{b5}s" | "\u{3bc}s" => 1000,
-            "ms" => 1_000_000,
-            "s" => SECOND,
-            "m" => 60 * SECOND,
-            "h" => 3600 * SECOND,
-            "" => return Err(format!("time: missing unit in duration {text:?}")),
-            _ => return Err(format!("time: unknown unit {unit:?} in duration {text:?}")),
-        };
-        let part = fraction
-            .bytes()
-            .rfold(0, |sum, digit| (sum + i64::from(digit - b'0') * unit_nanos) / 10);
-        let sum = || total.checked_add(sign * whole.checked_mul(unit_nanos)?.checked_add(part)?);
-        (total, rest) = (sum().ok_or_else(invalid)?, after);
-        if rest.is_empty() {
-            return Ok(SignedDuration::from_nanos(total));
-        }
-    }
+    trierarch_duration::parse_nanos(text).map(SignedDuration::from_nanos)
 }
 
 /// Like [`parse`], but also accepts forms such as `2d` and `PT1H`, which stored objects and files may contain.

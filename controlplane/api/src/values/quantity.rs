@@ -78,6 +78,11 @@ impl Quantity {
         saturate(div_up(self.nanos, NANO / 1000))
     }
 
+    /// Returns the exact amount in nano-units.
+    pub fn nanos(self) -> i128 {
+        self.nanos
+    }
+
     /// Rounds up to milli-units, the precision of a `ResourceList`.
     #[must_use]
     pub fn rounded_to_millis(self) -> Self {

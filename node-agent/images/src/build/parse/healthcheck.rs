@@ -12,16 +12,6 @@ const DURATION_FLAGS: [(&str, &str); 4] = [
     ("start-period", "StartPeriod"),
     ("start-interval", "StartInterval"),
 ];
-const UNITS: [(&str, u128); 8] = [
-    ("ns", 1),
-    ("us", 1_000),
-    ("\u{b5}s", 1_000),
-    ("\u{3bc}s", 1_000),
-    ("ms", 1_000_000),
-    ("s", 1_000_000_000),
-    ("m", 60_000_000_000),
-    ("h", 3_600_000_000_000),
-];
 const TIME_NANOSECONDS_MIN: u64 = 1_000_000;
 
 pub(super) fn healthcheck(rest: &str, escape: char) -> Result<Healthcheck, InstructionError> {
@@ -70,22 +60,12 @@ pub(super) fn healthcheck(rest: &str, escape: char) -> Result<Healthcheck, Instr
     Ok(Healthcheck { test, numbers })
 }
 
-/// Parses a duration such as `1h30m` or `1.5s`. Spec: Go's `time.ParseDuration`, whose result is limited to 63 bits.
+/// Parses a duration such as `1h30m` or `1.5s`, which must not be negative. An empty value is zero.
 fn parse_duration_nanos(text: &str) -> Option<u64> {
-    let is_number = |c: char| c.is_ascii_digit() || c == '.';
-    let mut rest = if text == "0" { "" } else { text };
-    let mut sum: u128 = 0;
-    while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|c| !is_number(c))?);
-        let (unit, after) = after.split_at(after.find(is_number).unwrap_or(after.len()));
-        let (_, unit) = UNITS.iter().find(|(name, _)| *name == unit)?;
-        let (integer_part, fraction) = number.split_once('.').unwrap_or((number, ""));
-        let digits: u128 = format!("{integer_part}{fraction}").parse().ok()?;
-        sum =
-            sum.checked_add(digits.checked_mul(*unit)? / 10_u128.checked_pow(u32::try_from(fraction.len()).ok()?)?)?;
-        rest = after;
+    if text.is_empty() {
+        return Some(0);
     }
-    i64::try_from(sum).ok().map(i64::unsigned_abs)
+    u64::try_from(trierarch_duration::parse_nanos(text).ok()?).ok()
 }
 
 #[cfg(test)]
@@ -95,7 +75,9 @@ mod tests {
     #[test]
     fn durations_are_read_as_in_go() {
         for (text, expected) in [
+            ("", 0),
             ("0", 0),
+            ("+1s", 1_000_000_000),
             ("1m30s", 90_000_000_000),
             ("1.5h", 5_400_000_000_000),
             (".5ms", 500_000),
