@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use crate::bool_flag::BoolFlag as _;
+
 /// Flags that may appear before or after any command.
 #[derive(clap::Args, Clone, Debug, Default)]
 #[command(next_help_heading = "Global flags")]
@@ -58,7 +60,7 @@ pub struct Globals {
     #[arg(long, global = true, value_name = "FILE", hide_short_help = true)]
     pub client_key: Option<String>,
     /// Do not verify the server's certificate (insecure)
-    #[arg(long, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false", hide_short_help = true)]
+    #[arg(long, bool_flag(false), global = true, hide_short_help = true)]
     pub insecure_skip_tls_verify: bool,
     /// Timeout for a single request, such as 5s; 0 means no timeout
     #[arg(
@@ -80,16 +82,16 @@ pub struct Globals {
     )]
     pub verbosity: u8,
     /// Treat warnings from the server as errors
-    #[arg(long, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false", hide_short_help = true)]
+    #[arg(long, bool_flag(false), global = true, hide_short_help = true)]
     pub warnings_as_errors: bool,
     /// Accepted for compatibility and ignored: discovery data is never cached
     #[arg(long, global = true, value_name = "DIR", hide = true)]
     pub cache_dir: Option<String>,
     /// Accepted for compatibility and ignored: compression is never requested
-    #[arg(long, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false", hide = true)]
+    #[arg(long, bool_flag(false), global = true, hide = true)]
     pub disable_compression: bool,
     /// Accepted for compatibility and ignored
-    #[arg(long, global = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false", hide = true)]
+    #[arg(long, bool_flag(false), global = true, hide = true)]
     pub match_server_version: bool,
 }
 

@@ -11,6 +11,7 @@
     reason = "all modules are private, so pub means visible in this crate"
 )]
 
+mod bool_flag;
 mod commands;
 mod config;
 mod describe;

@@ -6,6 +6,8 @@ use anyhow::{Context as _, anyhow, bail};
 use serde_json::Value;
 use trierarch_api::decode;
 
+use crate::bool_flag::BoolFlag as _;
+
 /// The flags of commands that read files.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct FileArgs {
@@ -13,7 +15,7 @@ pub struct FileArgs {
     #[arg(short, long = "filename", value_name = "FILE")]
     pub filename: Vec<String>,
     /// Read directories recursively
-    #[arg(short = 'R', long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(short = 'R', long, bool_flag(false))]
     pub recursive: bool,
     /// Not supported: run kustomize build and pipe its output to -f -
     #[arg(short, long, value_name = "DIR", hide = true)]

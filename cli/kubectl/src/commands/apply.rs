@@ -9,6 +9,7 @@ use trierarch_api::Reason;
 use trierarch_client::{PatchKind, Request};
 use trierarch_console::output::note;
 
+use crate::bool_flag::BoolFlag as _;
 use crate::errors::{self, with_source};
 use crate::manifest::{FileArgs, Loaded};
 use crate::mutate::{self, DryRun, DryRunArgs, Report, ValidateArgs};
@@ -49,10 +50,10 @@ pub struct Args {
     #[arg(short = 'l', long)]
     pub selector: Option<String>,
     /// Use server-side apply instead of computing the patch on the client
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub server_side: bool,
     /// With --server-side, take ownership of fields that other managers own
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub force_conflicts: bool,
     /// Name of the field manager [default: kubectl-client-side-apply, or kubectl with --server-side]
     #[arg(long)]
@@ -64,10 +65,10 @@ pub struct Args {
     #[arg(long, hide = true)]
     pub prune: bool,
     /// Accepted for compatibility and ignored: the file always overrides the live object
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true", action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false", hide = true)]
+    #[arg(long, bool_flag(true), hide = true)]
     pub overwrite: bool,
     /// Accepted for compatibility and ignored: the server's OpenAPI schema is not needed
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true", action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false", hide = true)]
+    #[arg(long, bool_flag(true), hide = true)]
     pub openapi_patch: bool,
     /// With --force, the grace period in seconds for deleting an object; a negative value uses the object's default
     #[arg(long, default_value_t = -1, allow_negative_numbers = true, hide_short_help = true)]
@@ -76,7 +77,7 @@ pub struct Args {
     #[arg(long, hide = true)]
     pub all: bool,
     /// Accepted for compatibility and ignored
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false", hide = true)]
+    #[arg(long, bool_flag(false), hide = true)]
     pub wait: bool,
 }
 

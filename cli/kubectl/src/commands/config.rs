@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 use trierarch_console::output::{emit, line};
 use trierarch_console::tabs;
 
+use crate::bool_flag::BoolFlag as _;
 use crate::config;
 use crate::globals::Globals;
 use crate::print::{OutputArgs, yaml};
@@ -30,13 +31,13 @@ enum Action {
     /// Print the merged kubeconfig, with secrets redacted
     View {
         /// Show certificate data and secrets instead of redacting them
-        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+        #[arg(long, bool_flag(false))]
         raw: bool,
         /// Show only the entries that the current context uses
-        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+        #[arg(long, bool_flag(false))]
         minify: bool,
         /// Embed the referenced certificate and key files in the output; implies --raw
-        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+        #[arg(long, bool_flag(false))]
         flatten: bool,
         #[command(flatten)]
         output: OutputArgs,
@@ -81,7 +82,7 @@ enum Action {
         #[arg(long, value_name = "URL")]
         proxy_url: Option<String>,
         /// Embed the --certificate-authority file in the kubeconfig
-        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+        #[arg(long, bool_flag(false))]
         embed_certs: bool,
     },
     /// Create or modify a user entry with --token, --client-certificate and --client-key
@@ -89,7 +90,7 @@ enum Action {
         /// Name of the user entry
         name: String,
         /// Embed the client certificate and key files in the kubeconfig
-        #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+        #[arg(long, bool_flag(false))]
         embed_certs: bool,
     },
     /// Delete a context from the kubeconfig

@@ -9,6 +9,7 @@ use trierarch_client::Request;
 use trierarch_console::duration;
 use trierarch_console::output::{emit, note};
 
+use crate::bool_flag::BoolFlag as _;
 use crate::errors::{self, with_source};
 use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs};
@@ -44,7 +45,7 @@ pub struct Args {
     #[arg(long)]
     pub field_selector: Option<String>,
     /// Delete all objects of the given type in the namespace
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub all: bool,
     /// Select objects in all namespaces
     #[arg(short = 'A', long)]
@@ -53,22 +54,22 @@ pub struct Args {
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
     pub grace_period: i64,
     /// Remove the objects immediately, without waiting for the node to confirm that they have terminated
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub force: bool,
     /// Use a grace period of one second (same as --grace-period=1)
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub now: bool,
     /// Deletion policy for dependent objects: background, foreground or orphan
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "background", default_value = "background")]
     pub cascade: String,
     /// Wait until the objects no longer exist
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true", action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(true))]
     pub wait: bool,
     /// Maximum time to wait for each object's deletion, such as 30s or 5m; 0s means one week
     #[arg(long, default_value = "0s")]
     pub timeout: String,
     /// Treat a missing object as successfully deleted [default: true with --all or a selector]
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, optional_bool_flag())]
     pub ignore_not_found: Option<bool>,
     /// Output format: name prints only TYPE/NAME
     #[arg(short, long)]

@@ -3,6 +3,7 @@
 use anyhow::bail;
 use trierarch_console::output::{emit, note};
 
+use crate::bool_flag::BoolFlag as _;
 use crate::manifest::FileArgs;
 use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, ObjectSelection};
 use crate::session::Session;
@@ -25,10 +26,10 @@ pub struct Args {
     #[arg(short = 'l', long)]
     pub selector: Option<String>,
     /// Select objects in all namespaces
-    #[arg(short = 'A', long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(short = 'A', long, bool_flag(false))]
     pub all_namespaces: bool,
     /// Show related events [default: true for a single object]
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, optional_bool_flag())]
     pub show_events: Option<bool>,
     /// Maximum number of objects to fetch per list request
     #[arg(long, default_value_t = DEFAULT_PAGE_SIZE)]

@@ -10,6 +10,7 @@ use trierarch_api::Reason;
 use trierarch_client::{PatchKind, Request};
 use trierarch_console::exit::Exit;
 
+use crate::bool_flag::BoolFlag as _;
 use crate::errors::{self, with_source};
 use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun};
@@ -29,16 +30,16 @@ pub struct Args {
     #[command(flatten)]
     pub files: FileArgs,
     /// Compare with the result of a server-side apply
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub server_side: bool,
     /// With --server-side, take ownership of conflicting fields from other field managers
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub force_conflicts: bool,
     /// Name of the field manager [default: kubectl-client-side-apply, or kubectl with --server-side]
     #[arg(long)]
     pub field_manager: Option<String>,
     /// Include managedFields in the diff
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub show_managed_fields: bool,
 }
 

@@ -4,6 +4,7 @@ use anyhow::bail;
 use trierarch_console::output::note;
 use trierarch_console::{duration, terminal};
 
+use crate::bool_flag::BoolFlag as _;
 use crate::pods;
 use crate::remote::{self, RemoteRequest};
 use crate::session::Session;
@@ -34,10 +35,10 @@ pub struct StreamArgs {
     #[arg(short, long)]
     pub container: Option<String>,
     /// Pass standard input to the container
-    #[arg(short = 'i', long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(short = 'i', long, bool_flag(false))]
     pub stdin: bool,
     /// Use a terminal (TTY); requires -i
-    #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(short, long, bool_flag(false))]
     pub tty: bool,
     /// Print only the output of the remote process
     #[arg(short, long)]

@@ -5,6 +5,7 @@ use serde_json::Value;
 use trierarch_console::output::emit;
 use trierarch_console::terminal::escaped;
 
+use crate::bool_flag::BoolFlag as _;
 use crate::errors::Plain;
 use crate::session::Session;
 
@@ -24,7 +25,7 @@ pub struct Args {
     /// Resource type or field to explain: TYPE[.FIELD...]
     pub what: Option<String>,
     /// List all nested fields, without their descriptions
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub recursive: bool,
     /// API version of the resource type, such as apps/v1
     #[arg(long)]

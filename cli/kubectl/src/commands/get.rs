@@ -10,6 +10,7 @@ use trierarch_client::{Request, watch};
 use trierarch_console::jsonpath::{self, JsonPath, SortKey};
 use trierarch_console::output::{emit, emit_bytes, note};
 
+use crate::bool_flag::BoolFlag as _;
 use crate::errors::{self, Usage};
 use crate::manifest::FileArgs;
 use crate::print::printer::list_of;
@@ -47,7 +48,7 @@ pub struct Args {
     #[arg(long)]
     pub field_selector: Option<String>,
     /// List objects in all namespaces
-    #[arg(short = 'A', long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(short = 'A', long, bool_flag(false))]
     pub all_namespaces: bool,
     /// Print the objects, then watch for changes
     #[arg(short, long)]
@@ -62,10 +63,10 @@ pub struct Args {
     #[arg(long)]
     pub ignore_not_found: bool,
     /// Do not print column headers
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub no_headers: bool,
     /// Show all labels in the last column
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub show_labels: bool,
     /// Comma-separated label keys to show as additional columns
     #[arg(short = 'L', long, value_delimiter = ',')]
@@ -86,7 +87,7 @@ pub struct Args {
     #[arg(long, default_value_t = DEFAULT_PAGE_SIZE)]
     pub chunk_size: u32,
     /// Use the table columns that the server provides
-    #[arg(long, default_value_t = true, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(true))]
     pub server_print: bool,
 }
 

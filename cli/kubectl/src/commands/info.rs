@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use trierarch_console::output::{emit, line};
 use trierarch_console::{json as json_text, tabs};
 
+use crate::bool_flag::BoolFlag as _;
 use crate::discovery::Resource;
 use crate::print::yaml;
 use crate::session::Session;
@@ -25,7 +26,7 @@ pub struct ResourcesArgs {
     #[arg(long)]
     pub api_group: Option<String>,
     /// List only namespaced resources (true) or only cluster-scoped resources (false)
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, optional_bool_flag())]
     pub namespaced: Option<bool>,
     /// List only resources that support all of these comma-separated verbs
     #[arg(long, value_delimiter = ',')]
@@ -37,13 +38,13 @@ pub struct ResourcesArgs {
     #[arg(short, long)]
     pub output: Option<String>,
     /// Do not print column headers
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub no_headers: bool,
     /// Field to sort by: name or kind
     #[arg(long)]
     pub sort_by: Option<String>,
     /// Accepted for compatibility and ignored: discovery data is always fetched from the server
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false", hide = true)]
+    #[arg(long, bool_flag(false), hide = true)]
     pub cached: bool,
 }
 
@@ -160,7 +161,7 @@ pub async fn versions(session: &Session) -> anyhow::Result<()> {
 #[derive(clap::Args, Debug)]
 pub struct VersionArgs {
     /// Print only the client version, without contacting a server
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub client: bool,
     /// Output format: json or yaml
     #[arg(short, long)]

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use trierarch_client::PatchKind;
 use trierarch_console::output::emit;
 
+use crate::bool_flag::BoolFlag as _;
 use crate::errors;
 use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
@@ -34,7 +35,7 @@ pub struct Args {
     #[command(flatten)]
     pub dry_run: DryRunArgs,
     /// Allow existing values to be overwritten
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub overwrite: bool,
     /// Print the labels or annotations of the objects
     #[arg(long)]

@@ -13,6 +13,7 @@ use trierarch_console::duration;
 use trierarch_console::output::{emit_bytes, note};
 use trierarch_console::terminal::escaped;
 
+use crate::bool_flag::BoolFlag as _;
 use crate::discovery::escape;
 use crate::session::Session;
 use crate::{errors, pods};
@@ -31,19 +32,19 @@ pub struct Args {
     #[arg(value_name = "POD")]
     pub what: Vec<String>,
     /// Keep streaming new log lines
-    #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(short, long, bool_flag(false))]
     pub follow: bool,
     /// Name of the container [default: the pod's default container]
     #[arg(short, long)]
     pub container: Option<String>,
     /// Print the logs of all containers in the pod
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub all_containers: bool,
     /// Print the logs of all pods of the workload
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub all_pods: bool,
     /// Print the log from before the container's last restart
-    #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(short, long, bool_flag(false))]
     pub previous: bool,
     /// Number of most recent lines to print; -1 for all [default: all, 10 with a selector]
     #[arg(long, allow_negative_numbers = true)]
@@ -55,7 +56,7 @@ pub struct Args {
     #[arg(long)]
     pub since_time: Option<String>,
     /// Prefix each line with its timestamp
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub timestamps: bool,
     /// Maximum number of bytes to print per log; 0 means no limit
     #[arg(long, default_value_t = 0)]
@@ -64,7 +65,7 @@ pub struct Args {
     #[arg(short = 'l', long)]
     pub selector: Option<String>,
     /// Prefix each line with the pod and container name
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub prefix: bool,
     /// Maximum number of logs to follow concurrently
     #[arg(long, default_value_t = 5)]

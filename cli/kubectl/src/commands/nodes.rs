@@ -9,6 +9,7 @@ use trierarch_client::{PatchKind, Request};
 use trierarch_console::duration;
 use trierarch_console::output::{line, note};
 
+use crate::bool_flag::BoolFlag as _;
 use crate::discovery::escape;
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
 use crate::print::OutputArgs;
@@ -149,10 +150,10 @@ pub struct DrainArgs {
     #[arg(long)]
     pub force: bool,
     /// Skip pods that a DaemonSet manages
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub ignore_daemonsets: bool,
     /// Also evict pods with emptyDir volumes; the data in these volumes is lost
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub delete_emptydir_data: bool,
     /// Seconds that each pod gets to terminate gracefully; a negative value uses the pod's own grace period
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]

@@ -8,6 +8,7 @@ use trierarch_api::Reason;
 use trierarch_client::{PatchKind, Request};
 use trierarch_console::output::{line, note};
 
+use crate::bool_flag::BoolFlag as _;
 use crate::errors::{self, with_source};
 use crate::manifest::{self, FileArgs};
 use crate::mutate::{self, DryRun, DryRunArgs, Report, ValidateArgs};
@@ -41,7 +42,7 @@ pub struct ReplaceArgs {
     #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
     pub grace_period: i64,
     /// Save the configuration in the last-applied annotation, as apply does
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub save_config: bool,
     /// Subresource to replace, such as status
     #[arg(long)]

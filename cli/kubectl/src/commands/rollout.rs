@@ -10,6 +10,7 @@ use trierarch_console::output::{emit, line};
 use trierarch_console::terminal::escaped;
 use trierarch_console::{clock, duration, tabs};
 
+use crate::bool_flag::BoolFlag as _;
 use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
 use crate::print::OutputArgs;
@@ -56,7 +57,7 @@ enum Action {
         #[command(flatten)]
         which: WorkloadArgs,
         /// Wait until the rollout completes; if false, print the status once
-        #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "true", action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+        #[arg(short, long, bool_flag(true))]
         watch: bool,
         /// Maximum time to wait, such as 30s or 5m; 0s means one year
         #[arg(long, default_value = "0s")]

@@ -11,6 +11,7 @@ use trierarch_console::output::{line, note};
 use trierarch_console::{duration, terminal};
 
 use super::create::Common;
+use crate::bool_flag::BoolFlag as _;
 use crate::mutate::{self, DryRun, Report};
 use crate::remote::{self, RemoteRequest, Sink, StdioSink};
 use crate::select::FetchedObject;
@@ -50,25 +51,25 @@ pub struct RunArgs {
     #[arg(long)]
     pub annotations: Vec<String>,
     /// Use the arguments after -- as the container's command (replacing the entrypoint) instead of as its args
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub command: bool,
     /// Keep standard input open, and attach to it
-    #[arg(short = 'i', long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(short = 'i', long, bool_flag(false))]
     pub stdin: bool,
     /// Allocate a terminal (TTY) for the container; requires -i
-    #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(short, long, bool_flag(false))]
     pub tty: bool,
     /// Wait for the pod to start, then attach to it [default: true with -i]
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, optional_bool_flag())]
     pub attach: Option<bool>,
     /// Delete the pod when the attached session ends
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub rm: bool,
     /// Print only the output of the pod
     #[arg(short, long)]
     pub quiet: bool,
     /// Also create a Service for --port
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub expose: bool,
     /// Run the container in privileged mode
     #[arg(long)]

@@ -8,6 +8,7 @@ use trierarch_console::jsonpath::JsonPath;
 
 use super::custom_columns::CustomColumns;
 use super::{name, yaml};
+use crate::bool_flag::BoolFlag as _;
 
 /// The output flags of commands that print objects.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -23,7 +24,7 @@ pub struct OutputArgs {
     #[arg(long, value_name = "TEMPLATE")]
     pub template: Option<String>,
     /// Ignore missing fields in JSONPath templates instead of failing
-    #[arg(long, default_value_t = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    #[arg(long, bool_flag(true))]
     pub allow_missing_template_keys: bool,
 }
 

@@ -19,6 +19,7 @@ use trierarch_console::output::{line, note};
 
 use self::paths::FileSpec;
 use self::unpack::{Incomplete, Source};
+use crate::bool_flag::BoolFlag as _;
 use crate::discovery::escape;
 use crate::remote::{self, RemoteRequest, Sink};
 use crate::session::Session;
@@ -51,7 +52,7 @@ pub struct Args {
     #[arg(short, long)]
     pub container: Option<String>,
     /// Do not preserve file ownership and permissions in the container
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub no_preserve: bool,
     /// Number of times to resume a copy from a pod after a lost connection; -1 means no limit
     #[arg(long, default_value_t = 0, allow_negative_numbers = true)]

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use trierarch_client::Request;
 use trierarch_console::output::emit;
 
+use crate::bool_flag::BoolFlag as _;
 use crate::errors::{self, with_source};
 use crate::manifest::{FileArgs, Loaded};
 use crate::mutate::{self, DryRun, DryRunArgs, Report, ValidateArgs};
@@ -59,7 +60,7 @@ pub struct Common {
     #[command(flatten)]
     pub validate: ValidateArgs,
     /// Save the configuration in the last-applied annotation, as apply does
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub save_config: bool,
     /// Name of the field manager that owns the created fields
     #[arg(long, default_value = "kubectl-create")]

@@ -7,6 +7,8 @@ use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use serde_json::{Value, json};
 
+use crate::bool_flag::BoolFlag as _;
+
 /// Flags that specify data sources.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct SourceArgs {
@@ -20,7 +22,7 @@ pub struct SourceArgs {
     #[arg(long)]
     pub from_env_file: Vec<String>,
     /// Append a hash of the content to the name (not supported)
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", default_value = "false", hide_default_value = true, action = clap::ArgAction::Set, hide_possible_values = true, value_name = "true|false")]
+    #[arg(long, bool_flag(false))]
     pub append_hash: bool,
 }
 
