@@ -7,7 +7,7 @@ use trierarch_api::quantity::{Format, Quantity};
 /// # Errors
 /// Returns a message for the user if `text` is not a valid quantity, or is finer than a millicore.
 pub fn cpu_millis(text: &str) -> Result<u64, String> {
-    parse(text)
+    Quantity::from_option(text)
         .filter(|cpu| cpu.rounded_to_millis() == *cpu)
         .and_then(|cpu| u64::try_from(cpu.millis()).ok())
         .ok_or_else(|| format!("{text:?} is not a valid CPU quantity: use a value such as 2, 1.5 or 500m"))
@@ -19,18 +19,10 @@ pub fn cpu_millis(text: &str) -> Result<u64, String> {
 /// Returns a message for the user if `text` is not a valid quantity, or counts fractions of a byte.
 pub fn bytes(text: &str) -> Result<u64, String> {
     // `512m` is half a byte and almost certainly a mistake, whereas `1.1Gi` only needs rounding.
-    parse(text)
+    Quantity::from_option(text)
         .filter(|size| !text.ends_with('m') && (size.is_integer() || size.format() == Format::BinarySi))
         .and_then(|size| u64::try_from(size.units()).ok())
         .ok_or_else(|| format!("{text:?} is not a valid memory quantity: use a value such as 512Mi or 2Gi"))
-}
-
-/// Parses a quantity that has a number. The API reads a suffix alone, such as `Gi`, as zero.
-fn parse(text: &str) -> Option<Quantity> {
-    let has_number = text
-        .trim_start_matches(['+', '.'])
-        .starts_with(|first: char| first.is_ascii_digit());
-    text.parse().ok().filter(|_| has_number)
 }
 
 /// Formats millicores as a number of CPUs: `1`, `1.5`.

@@ -424,6 +424,7 @@ mod tests {
             ),
             (Ok(64 << 20), Ok(1 << 30), Ok(64 << 20), Ok(100))
         );
+        assert_eq!(parse_memory("1.5g"), Ok(3 << 29));
         assert!(parse_memory("m").is_err() && parse_memory("lots").is_err());
         assert_eq!(
             (

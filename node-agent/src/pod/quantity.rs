@@ -9,8 +9,7 @@ pub type ResourceList = BTreeMap<String, Quantity>;
 
 /// Parses a quantity into nano-units. Returns `None` if the text is not a valid quantity.
 pub fn nanos(text: &str) -> Option<i128> {
-    let quantity: trierarch_api::Quantity = text.trim().parse().ok()?;
-    Some(quantity.nanos())
+    trierarch_api::Quantity::from_option(text.trim()).map(trierarch_api::Quantity::nanos)
 }
 
 /// Returns the amount in milli-units, rounded up and clamped to the range of `i64`.
@@ -83,6 +82,7 @@ mod tests {
         assert_eq!(units(&Quantity("1500m".to_owned())), 2);
         assert_eq!(nanos("many"), None);
         assert_eq!(nanos(""), None);
+        assert_eq!(nanos("Gi"), None);
     }
 
     #[test]

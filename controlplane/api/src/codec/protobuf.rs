@@ -1044,7 +1044,7 @@ mod tests {
             (-5_000_000_000, "-5s"),
         ] {
             assert_eq!(format_duration(nanos), text);
-            assert_eq!(parse_duration(text), nanos, "{text}");
+            assert_eq!(parse_nanos(text), Ok(nanos), "{text}");
         }
     }
 }

@@ -60,6 +60,14 @@ impl Quantity {
         }
     }
 
+    /// Parses the value of an option. Unlike the API, this does not read a suffix alone, such as `Gi`, as zero.
+    pub fn from_option(text: &str) -> Option<Self> {
+        let digits = text.trim_start_matches(['+', '-', '.']);
+        text.parse()
+            .ok()
+            .filter(|_| digits.starts_with(|first: char| first.is_ascii_digit()))
+    }
+
     /// Creates a quantity from milli-units, such as millicores.
     pub fn from_millis(millis: i64) -> Self {
         Self {
