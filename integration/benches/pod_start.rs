@@ -18,6 +18,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use clap::Parser;
 use futures::stream::BoxStream;
 use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::core::v1::{Container, Namespace, Pod, PodSpec, ServiceAccount};
@@ -25,38 +26,34 @@ use kube::api::{DeleteParams, ListParams, PostParams, WatchEvent, WatchParams};
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use kube::{Api, Client, Config, ResourceExt};
 use serde_json::json;
-use trierarch_integration::options;
 use trierarch_integration::wait::now;
 
 /// The time after which a pod that has not started counts as failed.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
+#[derive(Parser)]
+#[command(args_override_self = true)]
 struct Options {
+    /// The kubeconfig file of the cluster
+    #[arg(long, env = "KUBECONFIG")]
     kubeconfig: String,
+    /// The image of the pods, which must be on the nodes
+    #[arg(long)]
     image: String,
+    /// The namespace of the pods
+    #[arg(long, default_value = "pod-start")]
     namespace: String,
+    /// The number of pods to start one at a time
+    #[arg(long, default_value_t = 20)]
     serial: usize,
+    /// The number of pods to start at once
+    #[arg(long, default_value_t = 100)]
     burst: usize,
-}
-
-impl Options {
-    fn read() -> Result<Self> {
-        let mut args = options::Options::read(std::env::args().skip(1))?;
-        let options = Self {
-            kubeconfig: args.kubeconfig()?,
-            image: args.take("image", None)?,
-            namespace: args.take("namespace", Some("pod-start"))?,
-            serial: args.take("serial", Some("20"))?.parse()?,
-            burst: args.take("burst", Some("100"))?.parse()?,
-        };
-        args.finish()?;
-        Ok(options)
-    }
 }
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<()> {
-    let options = Options::read()?;
+    let options = Options::parse();
     let kubeconfig =
         Kubeconfig::read_from(&options.kubeconfig).with_context(|| format!("cannot read {}", options.kubeconfig))?;
     let client = Client::try_from(Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default()).await?)?;

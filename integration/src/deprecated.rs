@@ -147,6 +147,7 @@ impl crate::load::Load {
     }
 }
 
+#[allow(deprecated, reason = "the type is deprecated too")]
 impl crate::options::Options {
     #[deprecated = "renamed to `finish`"]
     pub fn end(self) -> anyhow::Result<()> {

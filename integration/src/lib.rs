@@ -8,7 +8,6 @@
 //! - [`elections`] observes Raft elections, and [`traces`] finds what a cluster leaves on the host.
 //! - [`panics`] finds panics in logs, and [`image`] builds and pushes small images.
 //! - [`offline`] keeps all traffic of a test on the machine.
-//! - [`options`] parses the command line of benchmarks.
 
 #![allow(
     clippy::print_stdout,

@@ -1,4 +1,6 @@
-//! Parses the command line of benchmarks: `--name value` pairs, each given once.
+//! Parses `--name value` pairs, each given once. The benchmarks and suites now use clap.
+
+#![allow(deprecated, reason = "this module defines the deprecated type")]
 
 use std::collections::BTreeMap;
 
@@ -6,6 +8,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 
 /// The command-line options that have not been consumed yet.
 #[derive(Debug)]
+#[deprecated = "use clap"]
 pub struct Options(BTreeMap<String, String>);
 
 impl Options {

@@ -23,11 +23,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use caller::{ClientIdentity, Connection, Connector};
+use clap::Parser;
 use futures::{StreamExt as _, TryStreamExt as _};
 use memory::Process;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
-use trierarch_integration::options;
 use trierarch_integration::wait::now;
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/strain/configmaps";
@@ -40,41 +40,38 @@ const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 const CONNECT_CONCURRENCY: usize = 32;
 const ALL_SCENARIOS: &str = "patch,posts,heads,yaml,fields,watchers,reads";
 
+#[derive(Parser)]
+#[command(args_override_self = true)]
 struct Options {
+    /// An administrator's kubeconfig file
+    #[arg(long, env = "KUBECONFIG")]
     kubeconfig: String,
+    /// The process ID of the API server
+    #[arg(long)]
     pid: u32,
+    /// The scenarios to run, separated by commas
+    #[arg(long, default_value = ALL_SCENARIOS, value_parser = scenarios)]
     only: String,
+    /// The number of watches
+    #[arg(long, default_value_t = 3000)]
     watchers: usize,
+    /// The number of concurrent POST requests
+    #[arg(long, default_value_t = 300)]
     posts: usize,
+    /// The number of changes that the watches receive
+    #[arg(long, default_value_t = 20)]
     changes: usize,
 }
 
-impl Options {
-    fn read() -> Result<Self> {
-        let mut args = options::Options::read(std::env::args().skip(1))?;
-        let options = Self {
-            kubeconfig: args.kubeconfig()?,
-            pid: args.take("pid", None)?.parse().context("--pid must be a number")?,
-            only: args.take("only", Some(ALL_SCENARIOS))?,
-            watchers: args.take("watchers", Some("3000"))?.parse()?,
-            posts: args.take("posts", Some("300"))?.parse()?,
-            changes: args.take("changes", Some("20"))?.parse()?,
-        };
-        args.finish()?;
-        ensure!(
-            options
-                .only
-                .split(',')
-                .all(|name| ALL_SCENARIOS.split(',').any(|known| known == name)),
-            "--only takes {ALL_SCENARIOS}"
-        );
-        Ok(options)
-    }
+fn scenarios(list: &str) -> Result<String> {
+    let is_known = |name| ALL_SCENARIOS.split(',').any(|known| known == name);
+    ensure!(list.split(',').all(is_known), "the scenarios are {ALL_SCENARIOS}");
+    Ok(list.to_owned())
 }
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let options = Options::read()?;
+    let options = Options::parse();
     raise_file_limit()?;
     let bench = Bench {
         connector: Connector::new(&options.kubeconfig)?,

@@ -31,8 +31,8 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use clap::Parser;
 use trierarch_integration::cluster::binary;
-use trierarch_integration::options::Options;
 use trierarch_integration::steps::Steps;
 
 use crate::sandbox::Sandbox;
@@ -43,6 +43,30 @@ use crate::schedule::{Schedule, shrink};
 #[macro_export]
 macro_rules! named {
     ($($test:ident,)*) => { &[$((stringify!($test), $test),)*] };
+}
+
+/// The comment at the top of this file describes the options.
+#[derive(Parser)]
+#[command(args_override_self = true, about = "Runs a cluster under a schedule of faults")]
+struct Options {
+    #[arg(long)]
+    schedule: Option<String>,
+    #[arg(long)]
+    minutes: Option<u64>,
+    #[arg(long)]
+    seed: Option<u64>,
+    #[arg(long, default_value = "")]
+    without: String,
+    #[arg(long, default_value_t = 30)]
+    bound: u64,
+    #[arg(long)]
+    previous: Option<String>,
+    #[arg(long, default_value_t = 0)]
+    shrink: u32,
+    #[arg(long, default_value = "no")]
+    keep: String,
+    #[arg(long = sandbox::OPTION, hide = true)]
+    inside: Option<PathBuf>,
 }
 
 /// The options that the run inside the sandbox needs too.
@@ -64,16 +88,6 @@ fn from_root(path: &str) -> PathBuf {
     suite_dir().join("../../..").join(path)
 }
 
-fn take<T: std::str::FromStr>(options: &mut Options, name: &str) -> Result<Option<T>> {
-    let Ok(text) = options.take(name, None) else {
-        return Ok(None);
-    };
-    text.parse()
-        .ok()
-        .map(Some)
-        .with_context(|| format!("invalid value {text:?} for --{name}"))
-}
-
 fn read_schedule(name: &str) -> Result<Schedule> {
     let stored = suite_dir().join(format!("schedules/{name}.txt"));
     let path = if stored.exists() { stored } else { from_root(name) };
@@ -83,18 +97,18 @@ fn read_schedule(name: &str) -> Result<Schedule> {
 }
 
 fn main() -> Result<ExitCode> {
-    let mut options = Options::read(std::env::args().skip(1))?;
-    let (minutes, seed): (Option<u64>, Option<u64>) = (take(&mut options, "minutes")?, take(&mut options, "seed")?);
-    let bound_seconds = take(&mut options, "bound")?.unwrap_or(30);
-    let previous = take::<String>(&mut options, "previous")?;
-    let (file, without) = (
-        take::<String>(&mut options, "schedule")?,
-        options.take("without", Some(""))?,
-    );
-    let replays = take(&mut options, "shrink")?.unwrap_or(0);
-    let keeps_logs = options.take("keep", Some("no"))? == "yes";
-    let inside = take::<PathBuf>(&mut options, sandbox::OPTION)?;
-    options.finish()?;
+    let Options {
+        schedule: file,
+        minutes,
+        seed,
+        without,
+        bound: bound_seconds,
+        previous,
+        shrink: replays,
+        keep,
+        inside,
+    } = Options::parse();
+    let keeps_logs = keep == "yes";
     let settings = || {
         anyhow::Ok(Settings {
             program: binary()?.canonicalize()?,

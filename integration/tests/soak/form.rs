@@ -4,9 +4,9 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result};
+use anyhow::Result;
+use clap::Parser;
 use trierarch_integration::cluster::Cluster;
-use trierarch_integration::options::Options;
 
 /// The master that is never restarted. It leads whenever usage is measured.
 pub(crate) const MASTER: &str = "m1";
@@ -37,17 +37,22 @@ pub(crate) struct Form {
     pub(crate) logged_mib: usize,
 }
 
+#[derive(Parser)]
+#[command(args_override_self = true)]
+struct Options {
+    /// The duration of the long form in minutes, or 0 for the short form
+    #[arg(long, default_value_t = 0)]
+    minutes: u64,
+    /// The number of pods to create (default: 40 in the short form, 10000 in the long form)
+    #[arg(long)]
+    pods: Option<usize>,
+}
+
 impl Form {
-    pub(crate) fn read(mut options: Options) -> Result<Self> {
-        let minutes: u64 = options
-            .take("minutes", Some("0"))?
-            .parse()
-            .context("--minutes needs a whole number")?;
-        let pods: usize = options
-            .take("pods", Some(if minutes == 0 { "40" } else { "10000" }))?
-            .parse()
-            .context("--pods needs a number")?;
-        options.finish()?;
+    /// Returns the form that the command line selects.
+    pub(crate) fn read() -> Result<Self> {
+        let Options { minutes, pods } = Options::parse();
+        let pods = pods.unwrap_or(if minutes == 0 { 40 } else { 10_000 });
         let form = if minutes == 0 {
             Self {
                 name: "soak",

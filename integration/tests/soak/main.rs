@@ -29,7 +29,6 @@ use std::process::{Command, ExitCode};
 
 use anyhow::{Result, ensure};
 use trierarch_integration::cluster::{Cluster, run};
-use trierarch_integration::options::Options;
 use trierarch_integration::steps::Steps;
 use trierarch_integration::traces::HostResources;
 
@@ -41,7 +40,7 @@ use crate::usage::{Processes, Usage};
 
 fn main() -> Result<ExitCode> {
     let _installed = rustls::crypto::ring::default_provider().install_default();
-    let form = Form::read(Options::read(std::env::args().skip(1))?)?;
+    let form = Form::read()?;
     let data_dir = Path::new("/var/tmp/trierarch-test").join(form.name);
     Cluster::remove_leftovers(&data_dir)?;
     let resources_before = HostResources::of(form.name);
