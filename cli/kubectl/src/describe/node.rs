@@ -236,11 +236,14 @@ mod tests {
     fn a_pods_request_is_its_container_sum_or_largest_init_container() {
         let container = |cpu: &str| json!({"resources": {"requests": {"cpu": cpu}}});
         let pod = json!({"spec": {"containers": [container("100m"), container("200m")], "initContainers": [container("250m"), container("1")]}});
-        assert_eq!(pod_total(&pod, "requests", "cpu").to_string(), "1");
         assert_eq!(
-            pod_total(
-                &json!({"spec": {"containers": [container("100m"), container("200m")]}}),
-                "requests",
+            pod_resources::total(&pod["spec"], Side::Requests, "cpu").to_string(),
+            "1"
+        );
+        assert_eq!(
+            pod_resources::total(
+                &json!({"containers": [container("100m"), container("200m")]}),
+                Side::Requests,
                 "cpu"
             )
             .to_string(),
