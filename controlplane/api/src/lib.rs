@@ -1,8 +1,9 @@
 //! The object model of Kubernetes v1.37. Kinds are described by data, objects are canonical JSON, and rules are pure
 //! functions.
 //!
-//! Any crate may depend on this one, and of the workspace it uses only `trierarch-tls`. It has no async code, does no
-//! I/O, reads no clock and generates no random values: times, UIDs and names are passed as arguments.
+//! Any crate may depend on this one, and of the workspace it uses only `trierarch-tls` and `trierarch-primitives`. It
+//! has no async code, does no I/O, reads no clock and generates no random values: times, UIDs and names are passed as
+//! arguments.
 //!
 //! Start with [`kind`] (resource types), [`object`] (stored objects), [`rules`] (defaulting and validation hooks) and
 //! [`status`] (API errors). Then:
@@ -37,7 +38,8 @@ pub use codec::decode::FieldValidation;
 pub use codec::{decode, protobuf};
 pub use contracts::{
     address_range, attach, claims, departure, diagnostics, exposure, failover, fencing, image_lookup, ingress,
-    node_ports, node_problems, ping, placement, pull_progress, scale_to_zero, service_cidr, users, volumes,
+    node_ports, node_problems, ping, placement, pod_resources, pull_progress, scale_to_zero, service_cidr, users,
+    volumes,
 };
 pub use model::kind::{GroupResource, Kind, Registry, Scope, Subresource, Verb};
 pub use model::object::{Object, ObjectKey, Uid};

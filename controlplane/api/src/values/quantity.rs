@@ -60,6 +60,14 @@ impl Quantity {
         }
     }
 
+    /// Parses the value of an option. Unlike the API, this does not read a suffix alone, such as `Gi`, as zero.
+    pub fn from_option(text: &str) -> Option<Self> {
+        let digits = text.trim_start_matches(['+', '-', '.']);
+        text.parse()
+            .ok()
+            .filter(|_| digits.starts_with(|first: char| first.is_ascii_digit()))
+    }
+
     /// Creates a quantity from milli-units, such as millicores.
     pub fn from_millis(millis: i64) -> Self {
         Self {
@@ -76,6 +84,11 @@ impl Quantity {
     /// Returns the amount in milli-units, rounded up and saturating.
     pub fn millis(self) -> i64 {
         saturate(div_up(self.nanos, NANO / 1000))
+    }
+
+    /// Returns the exact amount in nano-units.
+    pub fn nanos(self) -> i128 {
+        self.nanos
     }
 
     /// Rounds up to milli-units, the precision of a `ResourceList`.

@@ -1,5 +1,7 @@
-//! Structural checks that clippy cannot make: file layout, allowed dependencies, and that docs/ARCHITECTURE.md lists
-//! every crate.
+//! Structural checks that clippy cannot make: file layout, allowed dependencies, the keys with which code reads JSON,
+//! and that docs/ARCHITECTURE.md lists every crate.
+
+mod json_keys;
 
 use std::path::{Path, PathBuf};
 
@@ -299,7 +301,7 @@ fn crates_depend_only_on_allowed_workspace_crates() {
         ("controlplane/tls/Cargo.toml", &[][..]),
         ("controlplane/primitives/Cargo.toml", &[]),
         ("controlplane/transport/Cargo.toml", &[]),
-        ("controlplane/api/Cargo.toml", &["trierarch-tls"]),
+        ("controlplane/api/Cargo.toml", &["trierarch-primitives", "trierarch-tls"]),
         ("raft/Cargo.toml", &[]),
         ("cli/console/Cargo.toml", &["trierarch-api", "trierarch-primitives"]),
         (
