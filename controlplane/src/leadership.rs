@@ -187,17 +187,7 @@ async fn start(parts: &Parts, bundle: Option<&Bundle>, periods: ShortPeriods, te
         Arc::new(InProcess::new(local("system:kube-controller-manager")).with_extensions(extension_servers.clone()));
     let scheduler_client: Arc<dyn SchedulerCluster> = Arc::new(InProcess::new(local("system:kube-scheduler")));
     // Writes by this user bypass admission webhooks.
-    let apiserver_client = InProcess::new(local("system:apiserver"));
-    for object in bootstrap::objects(&parts.facts) {
-        match apiserver_client.ensure(object).await {
-            // For example, `kube-dns` was deleted, and an IPAddress or another Service has its address now. A retry
-            // cannot help, and would keep all controllers stopped.
-            Err(error) if error.reason.code() == 422 => tracing::error!(%error, "Could not create a bootstrap object"),
-            // The components start again when the keys are available, and must run without Secrets until then.
-            Err(error) if error.reason.code() == 503 && parts.server.lacks_data_keys() => {}
-            outcome => outcome?,
-        }
-    }
+    create_bootstrap_objects(parts, &InProcess::new(local("system:apiserver"))).await?;
     if rotated.is_some()
         && !parts.server.lacks_data_keys()
         && let Err(error) = replace_agent_token(parts, &local("system:apiserver")).await
@@ -209,6 +199,59 @@ async fn start(parts: &Parts, bundle: Option<&Bundle>, periods: ShortPeriods, te
         }
     }
     // This is written on every start, because a restore or a rotation may have changed the CAs.
+    publish_authorities(parts, bundle, &local("system:apiserver")).await;
+    // This comes after the bootstrap objects, because the roles need their namespaces.
+    trierarch_apiserver::authorize::bootstrap_policy::reconcile(&local("system:apiserver")).await?;
+    let as_cluster: Arc<dyn Cluster> = cluster;
+    let steady = SteadyClock::start();
+    let clock: trierarch_controllers::Clock = Arc::new(move || steady.now());
+    let heartbeats = NodeLiveness::new(Arc::clone(&clock));
+    let mut controllers: Vec<Arc<dyn Controller>> =
+        trierarch_controllers::all_with_liveness(&as_cluster, heartbeats.clone(), &parts.controllers, steady.now());
+    controllers.extend(master_controllers(parts, bundle, rotated, periods, &as_cluster)?);
+    let controllers = Manager::start_these(Arc::clone(&as_cluster), Arc::clone(&clock), controllers).await;
+    let scheduler = Scheduler::start(scheduler_client, clock, trierarch_scheduler::Config::default()).await;
+    let periodic = tokio::spawn(periodic(
+        parts.clone(),
+        local("system:apiserver"),
+        heartbeats,
+        steady,
+        term,
+        extension_servers,
+    ));
+    let live = parts.server.live_objects();
+    let gauge_registrations = [
+        live.register(controllers.live_objects()),
+        live.register(scheduler.live_objects()),
+    ];
+    let metrics = [controllers.metrics(), scheduler.metrics()].map(|source| parts.server.serve_metrics(source));
+    Ok(Running {
+        term,
+        controllers: Some(controllers),
+        scheduler: Some(scheduler),
+        periodic,
+        _counted: gauge_registrations,
+        _metrics: metrics,
+    })
+}
+
+/// Creates the objects that every cluster has, unless they exist.
+async fn create_bootstrap_objects(parts: &Parts, client: &InProcess) -> anyhow::Result<()> {
+    for object in bootstrap::objects(&parts.facts) {
+        match client.ensure(object).await {
+            // For example, `kube-dns` was deleted, and an IPAddress or another Service has its address now. A retry
+            // cannot help, and would keep all controllers stopped.
+            Err(error) if error.reason.code() == 422 => tracing::error!(%error, "Could not create a bootstrap object"),
+            // The components start again when the keys are available, and must run without Secrets until then.
+            Err(error) if error.reason.code() == 503 && parts.server.lacks_data_keys() => {}
+            outcome => outcome?,
+        }
+    }
+    Ok(())
+}
+
+/// Publishes the CA certificates with which extension API servers authenticate requests.
+async fn publish_authorities(parts: &Parts, bundle: Option<&Bundle>, client: &Local) {
     let front_proxy_ca_pem = match bundle {
         Some(bundle) => bundle.trusted(Purpose::FrontProxy).concat(),
         None => parts
@@ -230,20 +273,21 @@ async fn start(parts: &Parts, bundle: Option<&Bundle>, periods: ShortPeriods, te
         "kube-system",
         published["metadata"]["name"].as_str().unwrap_or_default(),
     );
-    if let Err(error) = local("system:apiserver")
-        .patch(&key, Patch::Apply, published, None)
-        .await
-    {
+    if let Err(error) = client.patch(&key, Patch::Apply, published, None).await {
         tracing::warn!(%error, "Could not publish the cluster's CA certificates for extension API servers");
     }
-    // This comes after the bootstrap objects, because the roles need their namespaces.
-    trierarch_apiserver::authorize::bootstrap_policy::reconcile(&local("system:apiserver")).await?;
-    let as_cluster: Arc<dyn Cluster> = cluster;
-    let steady = SteadyClock::start();
-    let clock: trierarch_controllers::Clock = Arc::new(move || steady.now());
-    let heartbeats = NodeLiveness::new(Arc::clone(&clock));
-    let mut controllers: Vec<Arc<dyn Controller>> =
-        trierarch_controllers::all_with_liveness(&as_cluster, heartbeats.clone(), &parts.controllers, steady.now());
+}
+
+/// Returns the controllers that need the master's keys, store or API server. `rotated` is the bundle if its credentials
+/// have been rotated.
+fn master_controllers(
+    parts: &Parts,
+    bundle: Option<&Bundle>,
+    rotated: Option<&Bundle>,
+    periods: ShortPeriods,
+    cluster: &Arc<dyn Cluster>,
+) -> anyhow::Result<Vec<Arc<dyn Controller>>> {
+    let mut controllers: Vec<Arc<dyn Controller>> = Vec::new();
     let (store, cluster_settings) = (parts.store.clone(), parts.facts.clone());
     controllers.push(Arc::new(
         Signer::new(
@@ -270,33 +314,10 @@ async fn start(parts: &Parts, bundle: Option<&Bundle>, periods: ShortPeriods, te
         controllers.push(Arc::new(NodeCredentials::new(bundle)?));
     }
     controllers.push(Arc::new(Autoscalers::new(
-        as_cluster.registry(),
+        cluster.registry(),
         crate::autoscaler_metrics::cached_readings(Arc::clone(&parts.server)),
     )));
-    let controllers = Manager::start_these(Arc::clone(&as_cluster), Arc::clone(&clock), controllers).await;
-    let scheduler = Scheduler::start(scheduler_client, clock, trierarch_scheduler::Config::default()).await;
-    let periodic = tokio::spawn(periodic(
-        parts.clone(),
-        local("system:apiserver"),
-        heartbeats,
-        steady,
-        term,
-        extension_servers,
-    ));
-    let live = parts.server.live_objects();
-    let gauge_registrations = [
-        live.register(controllers.live_objects()),
-        live.register(scheduler.live_objects()),
-    ];
-    let metrics = [controllers.metrics(), scheduler.metrics()].map(|source| parts.server.serve_metrics(source));
-    Ok(Running {
-        term,
-        controllers: Some(controllers),
-        scheduler: Some(scheduler),
-        periodic,
-        _counted: gauge_registrations,
-        _metrics: metrics,
-    })
+    Ok(controllers)
 }
 
 /// Makes the bootstrap token Secret match the current join token. One write disables the old token and enables the new.

@@ -10,7 +10,7 @@ use anyhow::{Context as _, bail};
 use jiff::{SignedDuration, Timestamp};
 use trierarch_api::Registry;
 pub use trierarch_apiserver::monitoring::health::LEADER_HEADER;
-use trierarch_apiserver::{ServiceAccountKeys, Settings};
+use trierarch_apiserver::{ApiServer, ServiceAccountKeys, Settings};
 pub use trierarch_apiserver::{external, hand_over};
 use trierarch_client::JoinToken;
 use trierarch_client::token::Admits;
@@ -285,17 +285,7 @@ async fn serve_with(
         pki,
     } = identified;
     if !membership.joined {
-        match &joiner {
-            None => store.initialize().await?,
-            Some(joiner) => joiner.become_member(config.join_request(Some(membership.id))).await?,
-        }
-        join::save_membership(
-            &config.data_dir,
-            &Membership {
-                joined: true,
-                ..membership
-            },
-        )?;
+        become_member(store, &config, membership, joiner.as_ref()).await?;
     }
     let kinds = Arc::new(Registry::with_builtins());
     let encryption = Encryption::start(store, &bundle, extras.encryption, &kinds).await?;
@@ -310,28 +300,10 @@ async fn serve_with(
         audit: trierarch_apiserver::audit::Audit::new(extras.audit),
         ..settings(&config, &bundle, &pki)?
     };
-    let raft_api = RaftApi::named(
-        Some(config.name.clone()),
-        store.clone(),
-        bundle.clone(),
-        config.experiments,
-    );
-    let audit_endpoint = crate::audit::Endpoint {
-        bundles: pki.bundles(),
-        name: config.name.clone(),
-    };
-    let content =
-        trierarch_images::Store::open(&config.images_dir).context("cannot open the content store of images")?;
-    let images = trierarch_images::registry::Registry::new(
-        content.clone(),
-        trierarch_images::registry::RegistryConfig::default(),
-    );
-    let replication = Arc::new(
-        Replication::following(content, store.clone(), Arc::clone(&pki.agents), pki.bundles()).with_periods(periods),
-    );
+    let (images, replication) = open_images(store, &config, &pki, periods)?;
     let repair = actix_rt::spawn(Arc::clone(&replication).repair());
     let floating = ApiAddress::open(store, &pki, &config.data_dir, config.listen, extras.api_address)?;
-    let pki_of_routes = Arc::clone(&pki);
+    let operator_routes = operator_routes(store, &config, &bundle, &pki, encryption);
     let server = trierarch_apiserver::serve_with_handover(
         trierarch_apiserver::Config {
             listeners: [Arc::new(listener)]
@@ -345,10 +317,7 @@ async fn serve_with(
                 join_service.mount(routes);
                 registry::mount(routes, api, &images, &replication);
                 replication.mount(routes, api);
-                encryption.mount(routes);
-                rotation::mount(routes, api, &pki_of_routes);
-                raft_api.mount(routes);
-                audit_endpoint.mount(routes);
+                operator_routes(routes, api);
             })),
         },
         extras.handover.as_deref().and_then(listen_for_handover),
@@ -357,24 +326,7 @@ async fn serve_with(
     )
     .context("cannot serve the API")?;
     tracing::info!(node = config.name, address = %config.listen, "Serving the API");
-    let parts = Parts {
-        server: Arc::clone(server.api()),
-        store: store.clone(),
-        controllers: trierarch_controllers::Config {
-            cluster_cidr: format!("{}/{}", config.pod_cidr.0, config.pod_cidr.1),
-            root_ca_pem: bundle.trusted_pem(),
-            node_grace: config.node_grace,
-            event_ttl: periods.shorten(trierarch_controllers::Config::default().event_ttl),
-            ..trierarch_controllers::Config::default()
-        },
-        authority: bundle.cluster.clone(),
-        facts: ClusterSettings {
-            service_cidr: config.service_cidr,
-            pod_cidr: config.pod_cidr,
-            cluster_domain: config.cluster_domain.clone(),
-            token,
-        },
-    };
+    let parts = leader_parts(server.api(), store, &config, &bundle, periods, token);
     let _encryption_metrics = server.api().serve_metrics(encryption_metrics);
     let _counted = server.api().live_objects().register_tasks();
     let leader = actix_rt::spawn(leadership::follow_with(parts, periods, Some(pki.bundles())));
@@ -419,17 +371,117 @@ async fn serve_with(
     encryption_task.abort();
     range.abort();
     repair.abort();
-    // Transfers leadership before this master stops serving.
-    if store.leadership().borrow().established
-        && let Err(error) = store.transfer_leadership(None).await
-    {
-        tracing::debug!(%error, "Could not transfer leadership");
-    }
+    hand_over_leadership(store).await;
     tokio::join!(server.stop(), floating.withdraw());
     leader.abort();
     match failure {
         Some(reason) => bail!("the store has stopped: {reason}"),
         None => Ok(()),
+    }
+}
+
+/// Makes this master a member of the store's group, which it creates if there is no `joiner`, and records that.
+async fn become_member(
+    store: &Store,
+    config: &MasterConfig,
+    membership: Membership,
+    joiner: Option<&Joiner>,
+) -> anyhow::Result<()> {
+    match joiner {
+        None => store.initialize().await?,
+        Some(joiner) => joiner.become_member(config.join_request(Some(membership.id))).await?,
+    }
+    join::save_membership(
+        &config.data_dir,
+        &Membership {
+            joined: true,
+            ..membership
+        },
+    )?;
+    Ok(())
+}
+
+/// Opens the content store of images, and returns the registry that serves it and its replication to other masters.
+fn open_images(
+    store: &Store,
+    config: &MasterConfig,
+    pki: &Pki,
+    periods: ShortPeriods,
+) -> anyhow::Result<(trierarch_images::registry::Registry, Arc<Replication>)> {
+    let content =
+        trierarch_images::Store::open(&config.images_dir).context("cannot open the content store of images")?;
+    let images = trierarch_images::registry::Registry::new(
+        content.clone(),
+        trierarch_images::registry::RegistryConfig::default(),
+    );
+    let replication = Arc::new(
+        Replication::following(content, store.clone(), Arc::clone(&pki.agents), pki.bundles()).with_periods(periods),
+    );
+    Ok((images, replication))
+}
+
+/// Returns a function that adds the routes for encryption, rotation, the store and the audit log.
+fn operator_routes(
+    store: &Store,
+    config: &MasterConfig,
+    bundle: &Bundle,
+    pki: &Arc<Pki>,
+    encryption: Arc<Encryption>,
+) -> impl Fn(&mut actix_web::web::ServiceConfig, &Arc<ApiServer>) + Send + Sync + use<> {
+    let raft_api = RaftApi::named(
+        Some(config.name.clone()),
+        store.clone(),
+        bundle.clone(),
+        config.experiments,
+    );
+    let audit_endpoint = crate::audit::Endpoint {
+        bundles: pki.bundles(),
+        name: config.name.clone(),
+    };
+    let pki = Arc::clone(pki);
+    move |routes, api| {
+        encryption.mount(routes);
+        rotation::mount(routes, api, &pki);
+        raft_api.mount(routes);
+        audit_endpoint.mount(routes);
+    }
+}
+
+/// Returns the dependencies of the leader-only components.
+fn leader_parts(
+    server: &Arc<ApiServer>,
+    store: &Store,
+    config: &MasterConfig,
+    bundle: &Bundle,
+    periods: ShortPeriods,
+    token: JoinToken,
+) -> Parts {
+    Parts {
+        server: Arc::clone(server),
+        store: store.clone(),
+        controllers: trierarch_controllers::Config {
+            cluster_cidr: format!("{}/{}", config.pod_cidr.0, config.pod_cidr.1),
+            root_ca_pem: bundle.trusted_pem(),
+            node_grace: config.node_grace,
+            event_ttl: periods.shorten(trierarch_controllers::Config::default().event_ttl),
+            ..trierarch_controllers::Config::default()
+        },
+        authority: bundle.cluster.clone(),
+        facts: ClusterSettings {
+            service_cidr: config.service_cidr,
+            pod_cidr: config.pod_cidr,
+            cluster_domain: config.cluster_domain.clone(),
+            token,
+        },
+    }
+}
+
+/// Transfers leadership if this master has it. A master does so before it stops serving.
+async fn hand_over_leadership(store: &Store) {
+    if store.leadership().borrow().established
+        && let Err(error) = store.transfer_leadership(None).await
+    {
+        tracing::debug!(%error, "Could not transfer leadership");
     }
 }
 

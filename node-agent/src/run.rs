@@ -66,52 +66,12 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
             });
         }
         data_dir::prepare(&config.data_dir)?;
-        let memory = config.data_dir.join("memory");
-        if !volumes::is_mount_point(&memory).unwrap_or(false) {
-            mount(
-                Some("tmpfs"),
-                &memory,
-                Some("tmpfs"),
-                MsFlags::MS_NOSUID | MsFlags::MS_NODEV,
-                Some("mode=700"),
-            )
-            .map_err(|e| AgentError::Directory {
-                path: memory,
-                source: e.into(),
-            })?;
-        }
-        let runtime_config = RuntimeConfig {
-            root_dir: config.data_dir.join("runtime"),
-            cgroup_parent: config.cgroup_parent.clone(),
-            sys: trierarch_runtime::sys::linux(),
-        };
-        let runtime = task::spawn_blocking(move || Runtime::new(runtime_config))
-            .await
-            .map_err(|e| AgentError::Directory {
-                path: config.data_dir.clone(),
-                source: std::io::Error::other(e),
-            })?
-            .map_err(AgentError::Runtime)?;
-        runtime.observe_cgroups(crate::metrics::runtime::cgroup_changed);
-        trierarch_client::observer::install(crate::metrics::masters::request_finished);
-        let runtime = Arc::new(runtime);
+        mount_memory_dir(&config.data_dir)?;
+        let runtime = start_runtime(&config).await?;
         let store = trierarch_images::Store::open(&config.images_dir).map_err(AgentError::Images)?;
-        let known: BTreeSet<String> = runtime
-            .list_containers()
-            .into_iter()
-            .map(|container| container.id)
-            .collect();
-        let (containers, sweep_store, owner) = (
-            config.data_dir.join("containers"),
-            store.clone(),
-            config.node_name.clone(),
-        );
-        // This must finish before the first pod starts, because a container that is being created is not in `known`
-        // either.
-        let sweep_result = task::spawn_blocking(move || sweep::sweep(&containers, &sweep_store, &owner, &known)).await;
-        if let Err(error) = sweep_result {
-            tracing::warn!(%error, "Could not clean up after an earlier agent");
-        }
+        // This must finish before the first pod starts, because the runtime does not list a container that is being
+        // created.
+        remove_leftovers(&config, &runtime, &store).await;
         let events = Recorder::start(config.client.clone(), config.node_name.clone());
         let http = crate::kubelet::effects::handler::http_client().map_err(|e| AgentError::Directory {
             path: config.data_dir.clone(),
@@ -159,56 +119,125 @@ fn start(config: AgentConfig) -> BoxFuture<'static, Result<(KubeletThread, Vec<T
 
         let pods = static_pods::start(Arc::clone(&context), pods).await;
         let listener = crate::streaming::server::bind(&config).await?;
-        let dns_zone = watch::Sender::default();
-        let tasks = vec![
-            Task::spawn(crate::kubelet::pods_cgroup::enforce(Arc::clone(&context.node), machine)),
-            Task::spawn(dns::serve(
-                Arc::clone(&context.node),
-                pods.clone(),
-                dns_zone.subscribe(),
-            )),
-            Task::spawn(run_node(Arc::clone(&context), network_up, dns_zone)),
-            Task::spawn(staleness::follow(
-                config.client.clone(),
-                config.node_name.clone(),
-                context.problems.clone(),
-            )),
-            Task::spawn(crate::streaming::server::serve(
-                Arc::clone(&context.storage),
-                pods.clone(),
-                listener,
-            )),
-            Task::spawn(crate::shutdown::serve(Arc::clone(&context), pods.clone())),
-            Task::spawn(policy::enforce(
-                Arc::clone(&context.node),
-                Arc::clone(&context.enforcement),
-                pods.clone(),
-            )),
-            Task::spawn(crate::kubelet::effects::rotation::follow(
-                Arc::clone(&context.node),
-                pods.clone(),
-            )),
-            Task::spawn(announce_addresses(Arc::clone(&context), announcer)),
-            Task::spawn(crate::network::firewall::follow(Arc::clone(&context.node))),
-            Task::spawn(failover(Arc::clone(&context), pods.clone())),
-            Task::spawn(storage::built_in::reconcile(Arc::clone(&context.storage))),
-            Task::spawn(crate::devices::run(Arc::clone(&context.node), pods.clone())),
-            Task::spawn(storage::csi::run(Arc::clone(&context.storage))),
-            Task::spawn(storage::expand::run(Arc::clone(&context.storage))),
-            Task::spawn(crate::kubelet::effects::republish::run(
-                Arc::clone(&context.storage),
-                pods.clone(),
-            )),
-            Task::spawn(masters::watch_masters(
-                config.client.clone(),
-                context.slices.clone(),
-                context.nodes.clone(),
-                config.data_dir.join("pki"),
-                config.node_name.clone(),
-            )),
-        ];
+        let tasks = spawn_tasks(&context, &pods, machine, network_up, listener, announcer);
         Ok((start_kubelet(context, pods), tasks))
     })
+}
+
+/// Mounts the file system for volumes that are kept in memory, unless an earlier agent has mounted it.
+fn mount_memory_dir(data_dir: &std::path::Path) -> Result<(), AgentError> {
+    let memory = data_dir.join("memory");
+    if !volumes::is_mount_point(&memory).unwrap_or(false) {
+        mount(
+            Some("tmpfs"),
+            &memory,
+            Some("tmpfs"),
+            MsFlags::MS_NOSUID | MsFlags::MS_NODEV,
+            Some("mode=700"),
+        )
+        .map_err(|e| AgentError::Directory {
+            path: memory,
+            source: e.into(),
+        })?;
+    }
+    Ok(())
+}
+
+/// Starts the container runtime, which adopts the running pods, and installs the observers for metrics.
+async fn start_runtime(config: &AgentConfig) -> Result<Arc<Runtime>, AgentError> {
+    let runtime_config = RuntimeConfig {
+        root_dir: config.data_dir.join("runtime"),
+        cgroup_parent: config.cgroup_parent.clone(),
+        sys: trierarch_runtime::sys::linux(),
+    };
+    let runtime = task::spawn_blocking(move || Runtime::new(runtime_config))
+        .await
+        .map_err(|e| AgentError::Directory {
+            path: config.data_dir.clone(),
+            source: std::io::Error::other(e),
+        })?
+        .map_err(AgentError::Runtime)?;
+    runtime.observe_cgroups(crate::metrics::runtime::cgroup_changed);
+    trierarch_client::observer::install(crate::metrics::masters::request_finished);
+    Ok(Arc::new(runtime))
+}
+
+/// Removes the files and image pins of containers that the runtime does not know.
+async fn remove_leftovers(config: &AgentConfig, runtime: &Runtime, store: &trierarch_images::Store) {
+    let known: BTreeSet<String> = runtime
+        .list_containers()
+        .into_iter()
+        .map(|container| container.id)
+        .collect();
+    let (containers, sweep_store, owner) = (
+        config.data_dir.join("containers"),
+        store.clone(),
+        config.node_name.clone(),
+    );
+    let sweep_result = task::spawn_blocking(move || sweep::sweep(&containers, &sweep_store, &owner, &known)).await;
+    if let Err(error) = sweep_result {
+        tracing::warn!(%error, "Could not clean up after an earlier agent");
+    }
+}
+
+/// Starts the components that run beside the kubelet.
+fn spawn_tasks(
+    context: &Arc<Context>,
+    pods: &Reflector<Pod>,
+    machine: crate::node::host::Machine,
+    network_up: watch::Sender<Option<Arc<PodNetwork>>>,
+    listener: crate::streaming::server::Listener,
+    announcer: trierarch_network::floating::Floating,
+) -> Vec<Task> {
+    let config = &context.config;
+    let dns_zone = watch::Sender::default();
+    vec![
+        Task::spawn(crate::kubelet::pods_cgroup::enforce(Arc::clone(&context.node), machine)),
+        Task::spawn(dns::serve(
+            Arc::clone(&context.node),
+            pods.clone(),
+            dns_zone.subscribe(),
+        )),
+        Task::spawn(run_node(Arc::clone(context), network_up, dns_zone)),
+        Task::spawn(staleness::follow(
+            config.client.clone(),
+            config.node_name.clone(),
+            context.problems.clone(),
+        )),
+        Task::spawn(crate::streaming::server::serve(
+            Arc::clone(&context.storage),
+            pods.clone(),
+            listener,
+        )),
+        Task::spawn(crate::shutdown::serve(Arc::clone(context), pods.clone())),
+        Task::spawn(policy::enforce(
+            Arc::clone(&context.node),
+            Arc::clone(&context.enforcement),
+            pods.clone(),
+        )),
+        Task::spawn(crate::kubelet::effects::rotation::follow(
+            Arc::clone(&context.node),
+            pods.clone(),
+        )),
+        Task::spawn(announce_addresses(Arc::clone(context), announcer)),
+        Task::spawn(crate::network::firewall::follow(Arc::clone(&context.node))),
+        Task::spawn(failover(Arc::clone(context), pods.clone())),
+        Task::spawn(storage::built_in::reconcile(Arc::clone(&context.storage))),
+        Task::spawn(crate::devices::run(Arc::clone(&context.node), pods.clone())),
+        Task::spawn(storage::csi::run(Arc::clone(&context.storage))),
+        Task::spawn(storage::expand::run(Arc::clone(&context.storage))),
+        Task::spawn(crate::kubelet::effects::republish::run(
+            Arc::clone(&context.storage),
+            pods.clone(),
+        )),
+        Task::spawn(masters::watch_masters(
+            config.client.clone(),
+            context.slices.clone(),
+            context.nodes.clone(),
+            config.data_dir.join("pki"),
+            config.node_name.clone(),
+        )),
+    ]
 }
 
 async fn announce_addresses(context: Arc<Context>, engine: trierarch_network::floating::Floating) {

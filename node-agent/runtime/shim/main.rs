@@ -19,7 +19,7 @@ use std::io::Write as _;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
 
 use container::{Container, Sink, Spawned};
-use protocol::{Exit, Failure, MESSAGE_MAX, Reply, Request, VERSION, decode, encode};
+use protocol::{ContainerPlan, ExecPlan, Exit, Failure, MESSAGE_MAX, Reply, Request, VERSION, decode, encode};
 use sandbox::Sandbox;
 
 /// The purpose of a connection.
@@ -296,71 +296,19 @@ impl Shim {
                 self.set_role(client, Role::Events);
                 self.ready_reply(Vec::new())
             }
-            Request::Start { plan } => {
-                match self
-                    .target_pid_namespace(plan.processes_of.as_ref())
-                    .and_then(|target| Container::start(plan, &self.sandbox, target.as_ref()))
-                {
-                    Ok((container, spawned)) => {
-                        self.containers.retain(|other| other.id != container.id);
-                        self.containers.push(container);
-                        self.pending.push(Pending {
-                            spawned,
-                            client,
-                            warnings: Vec::new(),
-                            ready: false,
-                            exec: false,
-                            terminal: None,
-                        });
-                        return;
-                    }
-                    Err(failure) => Reply::Failed { failure },
-                }
-            }
-            Request::Exec { plan } => {
-                let child_stdio = assign_stdio_fds(plan.streams, fds);
-                let target = self
-                    .containers
-                    .iter()
-                    .find(|container| container.id == plan.container_id && container.exit.is_none());
-                match target
-                    .ok_or_else(|| unknown_container(&plan.container_id))
-                    .and_then(|target| container::spawn_exec(&plan, target, self.sandbox.user.as_ref(), child_stdio))
-                {
-                    Ok(spawned) => {
-                        self.execs.push(spawned.pid);
-                        self.pending.push(Pending {
-                            spawned,
-                            client,
-                            warnings: Vec::new(),
-                            ready: false,
-                            exec: true,
-                            terminal: None,
-                        });
-                        return;
-                    }
-                    Err(failure) => Reply::Failed { failure },
-                }
-            }
+            Request::Start { plan } => match self.start_container(client, plan) {
+                Ok(()) => return,
+                Err(failure) => Reply::Failed { failure },
+            },
+            Request::Exec { plan } => match self.start_exec(client, &plan, fds) {
+                Ok(()) => return,
+                Err(failure) => Reply::Failed { failure },
+            },
             Request::Kill {
                 container_id,
                 signal,
                 all,
-            } => match self.container(&container_id) {
-                Some(container) => {
-                    if container.exit.is_none() {
-                        // The PID cannot be reused until the shim has reaped the process.
-                        let _ = sys::send_signal(container.pid, signal);
-                    }
-                    if all {
-                        container.kill_all(signal);
-                    }
-                    Reply::Done {}
-                }
-                None => Reply::Failed {
-                    failure: unknown_container(&container_id),
-                },
-            },
+            } => self.kill_container(&container_id, signal, all),
             Request::ExecKill { signal } => {
                 if let Role::Exec(pid) = role
                     && self.execs.contains(&pid)
@@ -373,46 +321,13 @@ impl Shim {
                 container_id,
                 streams,
                 from_start,
-            } => {
-                match self
-                    .container(&container_id)
-                    .filter(|container| container.exit.is_none())
-                {
-                    Some(container) => {
-                        container.attach(assign_stdio_fds(streams, fds), from_start.0);
-                        Reply::Done {}
-                    }
-                    None => Reply::Failed {
-                        failure: unknown_container(&container_id),
-                    },
-                }
-            }
+            } => self.attach(&container_id, streams, fds, from_start.0),
             Request::Resize {
                 container_id,
                 columns,
                 rows,
-            } => match self.container(&container_id) {
-                Some(container) => {
-                    if let Some(terminal) = &container.terminal {
-                        let _ = sys::set_terminal_size(terminal.as_fd(), columns, rows);
-                    }
-                    Reply::Done {}
-                }
-                None => Reply::Failed {
-                    failure: unknown_container(&container_id),
-                },
-            },
-            Request::ReopenLog { container_id } => match self.container(&container_id) {
-                Some(container) => match container.log.as_mut().map(log::Log::reopen) {
-                    Some(Err(error)) => Reply::Failed {
-                        failure: tree::failure("log", "reopening the log")(error),
-                    },
-                    _ => Reply::Done {},
-                },
-                None => Reply::Failed {
-                    failure: unknown_container(&container_id),
-                },
-            },
+            } => self.resize_terminal(&container_id, columns, rows),
+            Request::ReopenLog { container_id } => self.reopen_log(&container_id),
             Request::Forget { container_id } => {
                 self.containers
                     .retain(|container| container.id != container_id || container.exit.is_none());
@@ -431,6 +346,103 @@ impl Shim {
             }
         };
         self.reply(client, &reply, &[]);
+    }
+
+    /// Starts a container's process. The client gets its reply when the process has reported its start.
+    fn start_container(&mut self, client: RawFd, plan: ContainerPlan) -> Result<(), Failure> {
+        let target = self.target_pid_namespace(plan.processes_of.as_ref())?;
+        let (container, spawned) = Container::start(plan, &self.sandbox, target.as_ref())?;
+        drop(target);
+        self.containers.retain(|other| other.id != container.id);
+        self.containers.push(container);
+        self.pending.push(Pending {
+            spawned,
+            client,
+            warnings: Vec::new(),
+            ready: false,
+            exec: false,
+            terminal: None,
+        });
+        Ok(())
+    }
+
+    /// Starts another process in a container. The client gets its reply when the process has reported its start.
+    fn start_exec(&mut self, client: RawFd, plan: &ExecPlan, fds: Vec<OwnedFd>) -> Result<(), Failure> {
+        let child_stdio = assign_stdio_fds(plan.streams, fds);
+        let target = self
+            .containers
+            .iter()
+            .find(|container| container.id == plan.container_id && container.exit.is_none())
+            .ok_or_else(|| unknown_container(&plan.container_id))?;
+        let spawned = container::spawn_exec(plan, target, self.sandbox.user.as_ref(), child_stdio)?;
+        self.execs.push(spawned.pid);
+        self.pending.push(Pending {
+            spawned,
+            client,
+            warnings: Vec::new(),
+            ready: false,
+            exec: true,
+            terminal: None,
+        });
+        Ok(())
+    }
+
+    fn kill_container(&mut self, id: &str, signal: i32, all: bool) -> Reply {
+        match self.container(id) {
+            Some(container) => {
+                if container.exit.is_none() {
+                    // The PID cannot be reused until the shim has reaped the process.
+                    let _ = sys::send_signal(container.pid, signal);
+                }
+                if all {
+                    container.kill_all(signal);
+                }
+                Reply::Done {}
+            }
+            None => Reply::Failed {
+                failure: unknown_container(id),
+            },
+        }
+    }
+
+    fn attach(&mut self, id: &str, streams: (bool, bool, bool), fds: Vec<OwnedFd>, from_start: bool) -> Reply {
+        match self.container(id).filter(|container| container.exit.is_none()) {
+            Some(container) => {
+                container.attach(assign_stdio_fds(streams, fds), from_start);
+                Reply::Done {}
+            }
+            None => Reply::Failed {
+                failure: unknown_container(id),
+            },
+        }
+    }
+
+    fn resize_terminal(&mut self, id: &str, columns: u16, rows: u16) -> Reply {
+        match self.container(id) {
+            Some(container) => {
+                if let Some(terminal) = &container.terminal {
+                    let _ = sys::set_terminal_size(terminal.as_fd(), columns, rows);
+                }
+                Reply::Done {}
+            }
+            None => Reply::Failed {
+                failure: unknown_container(id),
+            },
+        }
+    }
+
+    fn reopen_log(&mut self, id: &str) -> Reply {
+        match self.container(id) {
+            Some(container) => match container.log.as_mut().map(log::Log::reopen) {
+                Some(Err(error)) => Reply::Failed {
+                    failure: tree::failure("log", "reopening the log")(error),
+                },
+                _ => Reply::Done {},
+            },
+            None => Reply::Failed {
+                failure: unknown_container(id),
+            },
+        }
     }
 
     /// Opens the PID namespace of the container that a new container joins.

@@ -161,92 +161,34 @@ fn device(path: &str, major: u32, minor: u32) -> Step {
     }
 }
 
+/// The attributes of a file system that holds no programs and no devices.
+const RESTRICTED: u64 = attr::NOSUID | attr::NOEXEC | attr::NODEV;
+
+/// Returns whether the caller mounts something at `destination`, which then replaces the standard mount.
+fn is_overridden(spec: &ContainerSpec, destination: &str) -> bool {
+    spec.mounts
+        .iter()
+        .any(|mount| mount.destination == Path::new(destination))
+}
+
 /// Returns the steps in order: the standard mounts, the caller's mounts by depth, devices, then masked and read-only
 /// paths.
 fn steps(spec: &ContainerSpec, context: &PlanContext<'_>) -> Result<Vec<Step>> {
-    const RESTRICTED: u64 = attr::NOSUID | attr::NOEXEC | attr::NODEV;
-    let is_overridden = |dest: &str| spec.mounts.iter().any(|mount| mount.destination == Path::new(dest));
     let mut out = Vec::new();
-    if !is_overridden("/proc") {
+    if !is_overridden(spec, "/proc") {
         out.push(filesystem("proc", "/proc", &[], RESTRICTED));
     }
-    if !is_overridden("/dev") {
-        out.push(filesystem(
-            "tmpfs",
-            "/dev",
-            &[("mode", "0755"), ("size", "65536k")],
-            attr::NOSUID,
-        ));
-        for (path, major, minor) in [
-            ("/dev/null", 1, 3),
-            ("/dev/zero", 1, 5),
-            ("/dev/full", 1, 7),
-            ("/dev/random", 1, 8),
-            ("/dev/urandom", 1, 9),
-            ("/dev/tty", 5, 0),
-        ] {
-            out.push(device(path, major, minor));
-        }
-        for (target, path) in [
-            ("pts/ptmx", "/dev/ptmx"),
-            ("/proc/self/fd", "/dev/fd"),
-            ("/proc/self/fd/0", "/dev/stdin"),
-            ("/proc/self/fd/1", "/dev/stdout"),
-            ("/proc/self/fd/2", "/dev/stderr"),
-            ("/proc/kcore", "/dev/core"),
-        ] {
-            out.push(Step::Symlink {
-                target: target.into(),
-                path: path.into(),
-            });
-        }
-        // The shim mounts devpts from outside the user namespace, so the option takes the host's ID.
-        let tty_group = context
-            .sandbox
-            .user_namespace
-            .as_ref()
-            .and_then(|namespace| user_namespace::host_id(&namespace.gid_mappings, TTY_GID))
-            .unwrap_or(TTY_GID);
-        out.push(filesystem(
-            "devpts",
-            "/dev/pts",
-            &[
-                ("newinstance", ""),
-                ("ptmxmode", "0666"),
-                ("mode", "0620"),
-                ("gid", &tty_group.to_string()),
-            ],
-            attr::NOSUID | attr::NOEXEC,
-        ));
-        if !is_overridden("/dev/mqueue") {
-            out.push(optional(filesystem("mqueue", "/dev/mqueue", &[], RESTRICTED)));
-        }
-        if !is_overridden("/dev/shm") {
-            out.push(if context.sandbox.host_ipc {
-                Step::Bind {
-                    source: "/dev/shm".into(),
-                    subpath: None,
-                    dest: "/dev/shm".into(),
-                    recursive: false,
-                    read_only: bind::WRITABLE,
-                    propagation: bind::PRIVATE,
-                    attrs: 0,
-                }
-            } else {
-                Step::SandboxShm {
-                    dest: "/dev/shm".into(),
-                }
-            });
-        }
+    if !is_overridden(spec, "/dev") {
+        dev_directory_steps(spec, context, &mut out);
     }
-    if !is_overridden("/sys") {
+    if !is_overridden(spec, "/sys") {
         out.push(filesystem(
             "sysfs",
             "/sys",
             &[],
             RESTRICTED | if spec.privileged { 0 } else { attr::RDONLY },
         ));
-        if !is_overridden("/sys/fs/cgroup") {
+        if !is_overridden(spec, "/sys/fs/cgroup") {
             cgroup_steps(spec, context, &mut out);
         }
     }
@@ -255,6 +197,97 @@ fn steps(spec: &ContainerSpec, context: &PlanContext<'_>) -> Result<Vec<Step>> {
     for mount in mounts {
         out.push(mount_step(mount)?);
     }
+    device_steps(spec, context, &mut out);
+    let defaults = |paths: &[&str]| {
+        if spec.privileged {
+            Vec::new()
+        } else {
+            paths.iter().map(|&path| path.to_owned()).collect()
+        }
+    };
+    let masked = spec
+        .masked_paths
+        .clone()
+        .unwrap_or_else(|| defaults(&[&MASKED[..], &MASKED_SYS[..]].concat()));
+    let read_only = spec.readonly_paths.clone().unwrap_or_else(|| defaults(&READ_ONLY));
+    out.extend(masked.into_iter().map(|path| Step::Mask { path: path.into() }));
+    out.extend(read_only.into_iter().map(|path| Step::ReadOnly { path: path.into() }));
+    Ok(out)
+}
+
+/// Adds the steps that create `/dev` with its standard devices, links and file systems.
+fn dev_directory_steps(spec: &ContainerSpec, context: &PlanContext<'_>, out: &mut Vec<Step>) {
+    out.push(filesystem(
+        "tmpfs",
+        "/dev",
+        &[("mode", "0755"), ("size", "65536k")],
+        attr::NOSUID,
+    ));
+    for (path, major, minor) in [
+        ("/dev/null", 1, 3),
+        ("/dev/zero", 1, 5),
+        ("/dev/full", 1, 7),
+        ("/dev/random", 1, 8),
+        ("/dev/urandom", 1, 9),
+        ("/dev/tty", 5, 0),
+    ] {
+        out.push(device(path, major, minor));
+    }
+    for (target, path) in [
+        ("pts/ptmx", "/dev/ptmx"),
+        ("/proc/self/fd", "/dev/fd"),
+        ("/proc/self/fd/0", "/dev/stdin"),
+        ("/proc/self/fd/1", "/dev/stdout"),
+        ("/proc/self/fd/2", "/dev/stderr"),
+        ("/proc/kcore", "/dev/core"),
+    ] {
+        out.push(Step::Symlink {
+            target: target.into(),
+            path: path.into(),
+        });
+    }
+    // The shim mounts devpts from outside the user namespace, so the option takes the host's ID.
+    let tty_group = context
+        .sandbox
+        .user_namespace
+        .as_ref()
+        .and_then(|namespace| user_namespace::host_id(&namespace.gid_mappings, TTY_GID))
+        .unwrap_or(TTY_GID);
+    out.push(filesystem(
+        "devpts",
+        "/dev/pts",
+        &[
+            ("newinstance", ""),
+            ("ptmxmode", "0666"),
+            ("mode", "0620"),
+            ("gid", &tty_group.to_string()),
+        ],
+        attr::NOSUID | attr::NOEXEC,
+    ));
+    if !is_overridden(spec, "/dev/mqueue") {
+        out.push(optional(filesystem("mqueue", "/dev/mqueue", &[], RESTRICTED)));
+    }
+    if !is_overridden(spec, "/dev/shm") {
+        out.push(if context.sandbox.host_ipc {
+            Step::Bind {
+                source: "/dev/shm".into(),
+                subpath: None,
+                dest: "/dev/shm".into(),
+                recursive: false,
+                read_only: bind::WRITABLE,
+                propagation: bind::PRIVATE,
+                attrs: 0,
+            }
+        } else {
+            Step::SandboxShm {
+                dest: "/dev/shm".into(),
+            }
+        });
+    }
+}
+
+/// Adds the steps for the caller's devices, and for all devices of the host if the container is privileged.
+fn device_steps(spec: &ContainerSpec, context: &PlanContext<'_>, out: &mut Vec<Step>) {
     let devices = spec
         .devices
         .iter()
@@ -282,21 +315,6 @@ fn steps(spec: &ContainerSpec, context: &PlanContext<'_>) -> Result<Vec<Step>> {
         gid: node.gid,
         host: node.host_path.clone(),
     }));
-    let defaults = |paths: &[&str]| {
-        if spec.privileged {
-            Vec::new()
-        } else {
-            paths.iter().map(|&path| path.to_owned()).collect()
-        }
-    };
-    let masked = spec
-        .masked_paths
-        .clone()
-        .unwrap_or_else(|| defaults(&[&MASKED[..], &MASKED_SYS[..]].concat()));
-    let read_only = spec.readonly_paths.clone().unwrap_or_else(|| defaults(&READ_ONLY));
-    out.extend(masked.into_iter().map(|path| Step::Mask { path: path.into() }));
-    out.extend(read_only.into_iter().map(|path| Step::ReadOnly { path: path.into() }));
-    Ok(out)
 }
 
 fn cgroup_steps(spec: &ContainerSpec, context: &PlanContext<'_>, out: &mut Vec<Step>) {

@@ -159,6 +159,18 @@ impl ImageManager {
                 .pod(pod, Some(&container.name), true, "ErrImageNeverPull", message.clone());
             return Err(waiting_state("ErrImageNeverPull", message, 10));
         }
+        self.pull_with_backoff(pod, container, secrets, reference, name).await
+    }
+
+    /// Pulls the image `name` and records events for the pull, unless an earlier failure still delays it.
+    async fn pull_with_backoff(
+        &self,
+        pod: &Pod,
+        container: &Container,
+        secrets: &[Secret],
+        reference: Reference,
+        name: String,
+    ) -> Result<Image, Waiting> {
         let key = backoff_key(pod, &name);
         let backoff_entry = { self.backoff.lock().get(&key) };
         if let Some(active_backoff) = backoff_entry.filter(|w| clock::now() < w.since + w.length) {

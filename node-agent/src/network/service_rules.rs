@@ -58,24 +58,7 @@ pub(crate) async fn sync_service_rules(
         service_changes.mark_unchanged();
         slice_changes.mark_unchanged();
         let version = slices.version();
-        // A reflector has to copy its cache if it changes while a snapshot is held.
-        let mut delta = {
-            let ((mut keys, all_services), (slice_keys, all_slices)) =
-                (context.services.take_changes(), slices.take_changes());
-            if std::mem::replace(&mut zone, zone_of(&context)) != zone {
-                keys.extend(all_services.keys().cloned());
-            }
-            let location = routing::Location {
-                node: &config.node_name,
-                zone: zone.as_deref(),
-            };
-            catalog.update(
-                (keys, &all_services),
-                (slice_keys, &all_slices),
-                location,
-                config.service_cidr,
-            )
-        };
+        let mut delta = update_catalog(&context, &mut catalog, &mut zone);
         // The first notification starts the DNS server, so it is sent even for an empty zone.
         let is_first = std::mem::take(&mut is_first_pass);
         dns_zone.send_if_modified(|records| catalog::update_zone(records, std::mem::take(&mut delta.dns)) || is_first);
@@ -142,6 +125,28 @@ pub(crate) async fn sync_service_rules(
             () = tokio::time::sleep(Duration::from_secs(1)), if applied.is_err() => {}
         }
     }
+}
+
+/// Passes the changed Services and EndpointSlices to the catalog, or all Services if the node's `zone` has changed.
+///
+/// The snapshots do not outlive this call, because a reflector has to copy its cache if it changes while one is held.
+fn update_catalog(context: &NodeContext, catalog: &mut Catalog, zone: &mut Option<String>) -> catalog::Delta {
+    let config = &context.config;
+    let (mut keys, all_services) = context.services.take_changes();
+    let (slice_keys, all_slices) = context.slices.take_changes();
+    if std::mem::replace(zone, zone_of(context)) != *zone {
+        keys.extend(all_services.keys().cloned());
+    }
+    let location = routing::Location {
+        node: &config.node_name,
+        zone: zone.as_deref(),
+    };
+    catalog.update(
+        (keys, &all_services),
+        (slice_keys, &all_slices),
+        location,
+        config.service_cidr,
+    )
 }
 
 /// Decides at which addresses the coupled Services are served, and changes `routed` accordingly.

@@ -21,7 +21,7 @@ mod sharing;
 pub(crate) mod usage;
 
 use std::os::unix::fs::MetadataExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail, ensure};
@@ -149,102 +149,43 @@ fn is_read_only(volume: &Value, source: &Value) -> bool {
         .any(|source_type| flag(&volume[source_type], "readOnly") || flag(&source[source_type], "readOnly"))
 }
 
+/// A pod's volume, with the objects that it refers to and the properties that follow from them.
+struct ResolvedVolume<'a> {
+    typed_pod: &'a Pod,
+    pod: &'a Value,
+    name: &'a str,
+    /// The PersistentVolumeClaim, or null if the volume has none.
+    claim: &'a Value,
+    /// The PersistentVolume, or null if the volume has none.
+    persistent_volume: &'a Value,
+    /// The spec of the PersistentVolume, or else the pod's volume. Both have the same source fields.
+    source: &'a Value,
+    options: MountOptions,
+    /// The directory or device that holds the data, if that is a path on the node.
+    data_path: Option<PathBuf>,
+    is_block: bool,
+    is_built_in: bool,
+    is_device: bool,
+    is_read_only: bool,
+}
+
+/// Saves what is mounted for a volume, and its [`MountRecord::zero_bytes`].
+type SaveState<'a> = dyn FnMut(MountState, u64) -> anyhow::Result<()> + Send + 'a;
+
 async fn set_up_one(
     context: &Arc<StorageContext>,
     typed_pod: &Pod,
     volume: &Value,
     secrets: &[Secret],
 ) -> anyhow::Result<()> {
-    let (pod, name, mut records) = (
-        &json!(typed_pod),
-        str_field(volume, "name"),
-        MountRecords::for_pod(context, typed_pod),
-    );
+    let pod = &json!(typed_pod);
+    let mut records = MountRecords::for_pod(context, typed_pod);
     let (claim, persistent_volume) = claim::of_volume(context, pod, volume).await?;
-    // A PersistentVolume's spec has the same source fields as a pod's volume.
-    let source = persistent_volume.get("spec").unwrap_or(volume);
-    let is_block = source["volumeMode"] == "Block";
-    block::check_use(pod, name, is_block)?;
-    ensure!(
-        !is_block || has(source, "local") || has(source, "csi"),
-        "volumeMode Block needs a local device or a CSI driver"
-    );
-    let options = MountOptions::from_volume(&persistent_volume);
-    let is_read_only = is_read_only(volume, source);
-    let (is_built_in, uid) = (
-        persistent_volume["spec"]["csi"]["driver"] == BUILT_IN,
-        at(pod, "/metadata/uid"),
-    );
-    let spec_path = source["hostPath"]["path"].as_str().or(source["local"]["path"].as_str());
-    let data_path = if is_built_in {
-        Some(built_in::directory(context, &persistent_volume)?)
-    } else {
-        spec_path.map(|path| path_on_node(context, path))
-    };
-    let is_device = has(source, "local") && data_path.as_deref().is_some_and(device::is_device);
+    let resolved = ResolvedVolume::new(context, typed_pod, pod, volume, &claim, &persistent_volume)?;
+    let ResolvedVolume { name, source, .. } = resolved;
     claim::ensure_reachable(context, &persistent_volume)?;
-    match data_path.clone() {
-        Some(data) if is_block => block::ensure_device(&data)?,
-        Some(data) if is_built_in => {
-            Box::pin(built_in::open(
-                context,
-                pod,
-                &persistent_volume,
-                &data,
-                !records.volumes.contains_key(name),
-            ))
-            .await?
-        }
-        Some(data) if !is_device => {
-            let host_path_type = if has(source, "local") {
-                "Directory"
-            } else {
-                at(source, "/hostPath/type")
-            }
-            .to_owned();
-            threads::run(move || host_path::prepare(&data, &host_path_type)).await??;
-        }
-        _ => {}
-    }
-    let target = if is_block {
-        block_target_path(uid, at(&persistent_volume, "/metadata/name"))
-    } else {
-        target_path(uid, name)
-    };
-    let path = data_path
-        .clone()
-        .filter(|_| is_block || (!is_device && options.is_empty()))
-        .unwrap_or_else(|| path_on_node(context, &target));
-    let mut record = MountRecord {
-        path: path.clone(),
-        is_local: !claim.is_null() && data_path.is_some(),
-        block: is_block.then_some(if is_read_only {
-            block::Access::ReadOnly
-        } else {
-            block::Access::ReadWrite
-        }),
-        ..MountRecord::default()
-    };
-    if !claim.is_null() {
-        let claim = claim::path(at(pod, "/metadata/namespace"), at(&claim, "/metadata/name"));
-        if has(source, "local") {
-            record.local_claim.clone_from(&claim);
-        }
-        record = sharing::VolumeUser {
-            pod_uid: uid,
-            name,
-            persistent_volume: &persistent_volume,
-            claim,
-            source: data_path.as_deref(),
-        }
-        .register(context, &mut records, record)?;
-    }
-    // A mount of an earlier attempt is still undone if the volume's options have been removed since.
-    let path = if record.held == MountState::Mount {
-        record.path.clone()
-    } else {
-        path
-    };
+    resolved.prepare_data(context, &records).await?;
+    let (record, path) = resolved.register(context, &mut records)?;
     let mut save_state = |held, zero_bytes| {
         records.set(
             name,
@@ -256,18 +197,187 @@ async fn set_up_one(
             }),
         )
     };
-    let mount_point = path.clone();
-    let supports_fs_group = if let Some(data) = data_path.clone() {
-        if is_device && !is_block {
-            save_state(MountState::Mount, record.zero_bytes)?;
-            let file_system = at(source, "/local/fsType").to_owned();
+    let supports_fs_group = if let Some(data) = resolved.data_path.clone() {
+        resolved
+            .mount_from_node(context, data, &path, record.zero_bytes, &mut save_state)
+            .await?;
+        resolved.is_built_in || has(source, "local")
+    } else if has(source, "csi") {
+        resolved.publish(context, &mut save_state).await?
+    } else if let Some(nfs) = source.get("nfs") {
+        save_state(MountState::Mount, 0)?;
+        mount::nfs(nfs, &resolved.options.for_helper(resolved.is_read_only), &path)
+            .await
+            .map(|()| false)?
+    } else if has(source, "image") {
+        save_state(MountState::Mount, 0)?;
+        Box::pin(mount::image(context, typed_pod, volume, secrets, path.clone()))
+            .await
+            .map(|()| false)?
+    } else {
+        bail!(
+            "PersistentVolume {} is of a type that needs a CSI driver here: the built-in types are local, hostPath and nfs",
+            persistent_volume["metadata"]["name"]
+        );
+    };
+    if !claim.is_null() && !resolved.is_built_in {
+        context.claim_used.notify_one();
+    }
+    if supports_fs_group && !resolved.is_block && !resolved.is_read_only && !resolved.options.is_read_only() {
+        let is_shared = resolved.data_path.is_some() && !record.is_first_user;
+        apply_group(context, typed_pod, name, &path, resolved.is_built_in, is_shared).await?;
+    }
+    Ok(())
+}
+
+impl<'a> ResolvedVolume<'a> {
+    /// Fails if the pod uses the volume in a way that its `volumeMode` does not allow.
+    fn new(
+        context: &Arc<StorageContext>,
+        typed_pod: &'a Pod,
+        pod: &'a Value,
+        volume: &'a Value,
+        claim: &'a Value,
+        persistent_volume: &'a Value,
+    ) -> anyhow::Result<Self> {
+        let name = str_field(volume, "name");
+        let source = persistent_volume.get("spec").unwrap_or(volume);
+        let is_block = source["volumeMode"] == "Block";
+        block::check_use(pod, name, is_block)?;
+        ensure!(
+            !is_block || has(source, "local") || has(source, "csi"),
+            "volumeMode Block needs a local device or a CSI driver"
+        );
+        let options = MountOptions::from_volume(persistent_volume);
+        let is_read_only = is_read_only(volume, source);
+        let is_built_in = persistent_volume["spec"]["csi"]["driver"] == BUILT_IN;
+        let spec_path = source["hostPath"]["path"].as_str().or(source["local"]["path"].as_str());
+        let data_path = if is_built_in {
+            Some(built_in::directory(context, persistent_volume)?)
+        } else {
+            spec_path.map(|path| path_on_node(context, path))
+        };
+        let is_device = has(source, "local") && data_path.as_deref().is_some_and(device::is_device);
+        Ok(Self {
+            typed_pod,
+            pod,
+            name,
+            claim,
+            persistent_volume,
+            source,
+            options,
+            data_path,
+            is_block,
+            is_built_in,
+            is_device,
+            is_read_only,
+        })
+    }
+
+    /// Checks or creates the directory or device that holds the data, if that is a path on the node.
+    async fn prepare_data(&self, context: &Arc<StorageContext>, records: &MountRecords) -> anyhow::Result<()> {
+        match self.data_path.clone() {
+            Some(data) if self.is_block => block::ensure_device(&data)?,
+            Some(data) if self.is_built_in => {
+                let is_new_user = !records.volumes.contains_key(self.name);
+                Box::pin(built_in::open(
+                    context,
+                    self.pod,
+                    self.persistent_volume,
+                    &data,
+                    is_new_user,
+                ))
+                .await?
+            }
+            Some(data) if !self.is_device => {
+                let host_path_type = if has(self.source, "local") {
+                    "Directory"
+                } else {
+                    at(self.source, "/hostPath/type")
+                }
+                .to_owned();
+                threads::run(move || host_path::prepare(&data, &host_path_type)).await??;
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Returns the path at which the kubelet would publish the volume.
+    fn target(&self) -> String {
+        let uid = at(self.pod, "/metadata/uid");
+        if self.is_block {
+            block_target_path(uid, at(self.persistent_volume, "/metadata/name"))
+        } else {
+            target_path(uid, self.name)
+        }
+    }
+
+    /// Registers the pod as a user of the claim, if there is one. Returns the volume's record, and the path that
+    /// containers mount.
+    fn register(
+        &self,
+        context: &Arc<StorageContext>,
+        records: &mut MountRecords,
+    ) -> anyhow::Result<(MountRecord, PathBuf)> {
+        let path = self
+            .data_path
+            .clone()
+            .filter(|_| self.is_block || (!self.is_device && self.options.is_empty()))
+            .unwrap_or_else(|| path_on_node(context, &self.target()));
+        let mut record = MountRecord {
+            path: path.clone(),
+            is_local: !self.claim.is_null() && self.data_path.is_some(),
+            block: self.is_block.then_some(if self.is_read_only {
+                block::Access::ReadOnly
+            } else {
+                block::Access::ReadWrite
+            }),
+            ..MountRecord::default()
+        };
+        if !self.claim.is_null() {
+            let claim = claim::path(at(self.pod, "/metadata/namespace"), at(self.claim, "/metadata/name"));
+            if has(self.source, "local") {
+                record.local_claim.clone_from(&claim);
+            }
+            record = sharing::VolumeUser {
+                pod_uid: at(self.pod, "/metadata/uid"),
+                name: self.name,
+                persistent_volume: self.persistent_volume,
+                claim,
+                source: self.data_path.as_deref(),
+            }
+            .register(context, records, record)?;
+        }
+        // A mount of an earlier attempt is still undone if the volume's options have been removed since.
+        let path = if record.held == MountState::Mount {
+            record.path.clone()
+        } else {
+            path
+        };
+        Ok((record, path))
+    }
+
+    /// Makes the device or directory `data` available at `path`.
+    async fn mount_from_node(
+        &self,
+        context: &StorageContext,
+        data: PathBuf,
+        path: &Path,
+        mut zero_bytes: u64,
+        save_state: &mut SaveState<'_>,
+    ) -> anyhow::Result<()> {
+        let Self { name, options, .. } = self;
+        let mount_point = path.to_owned();
+        if self.is_device && !self.is_block {
+            save_state(MountState::Mount, zero_bytes)?;
+            let file_system = at(self.source, "/local/fsType").to_owned();
             let device = Device {
                 path: data,
                 file_system,
                 options: options.clone(),
-                is_read_only: is_read_only || options.is_read_only(),
+                is_read_only: self.is_read_only || options.is_read_only(),
             };
-            let mut zero_bytes = record.zero_bytes;
             let (mounted, zero_bytes) =
                 threads::run(move || (device.mount(&mount_point, &mut zero_bytes), zero_bytes)).await?;
             save_state(MountState::Mount, zero_bytes).and(mounted)?;
@@ -282,14 +392,17 @@ async fn set_up_one(
                     format!("The mountOptions {ignored:?} of volume {name:?} have no effect on a path of the node");
                 context
                     .events
-                    .pod(typed_pod, None, true, "UnsupportedMountOption", message);
+                    .pod(self.typed_pod, None, true, "UnsupportedMountOption", message);
             }
         }
-        is_built_in || has(source, "local")
-    } else if has(source, "csi") {
-        let earlier = if let Some(MountState::Csi(earlier)) = MountRecords::for_pod(context, typed_pod)
+        Ok(())
+    }
+
+    /// Has the CSI driver publish the volume. Returns whether the agent must apply the pod's `fsGroup`.
+    async fn publish(&self, context: &StorageContext, save_state: &mut SaveState<'_>) -> anyhow::Result<bool> {
+        let earlier = if let Some(MountState::Csi(earlier)) = MountRecords::for_pod(context, self.typed_pod)
             .volumes
-            .remove(name)
+            .remove(self.name)
             .map(|stored| stored.held)
         {
             Some(earlier)
@@ -297,48 +410,18 @@ async fn set_up_one(
             None
         };
         let publish_options = csi::PublishOptions {
-            pod,
-            source,
-            claim: &claim,
-            target,
-            is_read_only,
+            pod: self.pod,
+            source: self.source,
+            claim: self.claim,
+            target: self.target(),
+            is_read_only: self.is_read_only,
             earlier,
         };
         Box::pin(csi::publish(context, &publish_options, &mut |published| {
             save_state(published.map_or(MountState::Nothing, MountState::Csi), 0)
         }))
-        .await?
-    } else if let Some(nfs) = source.get("nfs") {
-        save_state(MountState::Mount, 0)?;
-        mount::nfs(nfs, &options.for_helper(is_read_only), &path)
-            .await
-            .map(|()| false)?
-    } else if has(source, "image") {
-        save_state(MountState::Mount, 0)?;
-        Box::pin(mount::image(context, typed_pod, volume, secrets, mount_point))
-            .await
-            .map(|()| false)?
-    } else {
-        bail!(
-            "PersistentVolume {} is of a type that needs a CSI driver here: the built-in types are local, hostPath and nfs",
-            persistent_volume["metadata"]["name"]
-        );
-    };
-    if !claim.is_null() && !is_built_in {
-        context.claim_used.notify_one();
+        .await
     }
-    if supports_fs_group && !is_block && !is_read_only && !options.is_read_only() {
-        apply_group(
-            context,
-            typed_pod,
-            name,
-            &path,
-            is_built_in,
-            data_path.is_some() && !record.is_first_user,
-        )
-        .await?;
-    }
-    Ok(())
 }
 
 /// Applies the pod's `fsGroup`. A volume that `is_shared` with an earlier pod keeps its group, because that pod would

@@ -214,28 +214,13 @@ async fn apply_one(
         );
     }
     let manager = args.field_manager.as_deref().unwrap_or("kubectl-client-side-apply");
-    let validation = args.validate.parse()?;
+    let query = mutate::query(dry_run, manager, args.validate.parse()?);
     let modified = last_applied::with_annotation(&manifest.object);
     let source = target.source.as_deref();
     let mut live = match session.get(&target.path()).await {
         Ok(live) => live,
         Err(error) if errors::has_reason(&error, Reason::NotFound) => {
-            let mut object = modified;
-            last_applied::remove_nulls(&mut object);
-            if dry_run == DryRun::Client {
-                return Ok((object, "created"));
-            }
-            let path = target.resource.path(target.namespace.as_deref(), "");
-            let request = Request::json(
-                http::Method::POST,
-                format!("{path}{}", mutate::query(dry_run, manager, validation)),
-                &object,
-            );
-            let stored = session
-                .json(request)
-                .await
-                .map_err(|error| with_source(error, "creating", source))?;
-            return Ok((stored, "created"));
+            return Ok((create(session, dry_run, target, &query, modified).await?, "created"));
         }
         Err(error) => {
             let subject = error_subject(target, &manifest);
@@ -280,15 +265,7 @@ async fn apply_one(
         if three_way::replaces_a_list(&patch) {
             patch["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
         }
-        let error = match mutate::patch(
-            session,
-            &target.path(),
-            &mutate::query(dry_run, manager, validation),
-            kind,
-            &patch,
-        )
-        .await
-        {
+        let error = match mutate::patch(session, &target.path(), &query, kind, &patch).await {
             Ok(stored) => {
                 if !stored["metadata"]["deletionTimestamp"].is_null() {
                     note(format!(
@@ -316,6 +293,26 @@ async fn apply_one(
         );
         return Err(with_source(error, &operation, source));
     }
+}
+
+/// Creates an object that does not exist yet, and returns it as it was stored.
+async fn create(
+    session: &Session,
+    dry_run: DryRun,
+    target: &FetchedObject,
+    query: &str,
+    mut object: Value,
+) -> anyhow::Result<Value> {
+    last_applied::remove_nulls(&mut object);
+    if dry_run == DryRun::Client {
+        return Ok(object);
+    }
+    let path = target.resource.path(target.namespace.as_deref(), "");
+    let request = Request::json(http::Method::POST, format!("{path}{query}"), &object);
+    session
+        .json(request)
+        .await
+        .map_err(|error| with_source(error, "creating", target.source.as_deref()))
 }
 
 /// Formats the lines that identify the object in an error message.

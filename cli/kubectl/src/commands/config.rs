@@ -193,56 +193,14 @@ pub fn run(globals: &Globals, args: Args) -> anyhow::Result<()> {
                 (None, true) => current,
                 _ => bail!("you must specify a non-empty context name or --current"),
             };
-            let existed = entry(&merged, "contexts", &name).is_some();
-            let fields = specified_fields([
-                ("cluster", &globals.cluster),
-                ("user", &globals.user.last().cloned()),
-                ("namespace", &globals.namespace),
-            ]);
-            upsert_entry(&paths, "contexts", "context", &name, fields)?;
-            line(format!(
-                "Context {name:?} {}.",
-                if existed { "modified" } else { "created" }
-            ))
+            set_context(globals, &paths, &merged, &name)
         }
         Action::SetCluster {
             name,
             proxy_url,
             embed_certs,
-        } => {
-            let mut fields = specified_fields([
-                ("server", &globals.server),
-                ("tls-server-name", &globals.tls_server_name),
-                ("proxy-url", &proxy_url),
-            ]);
-            set_file_field(
-                &mut fields,
-                "certificate-authority",
-                globals.certificate_authority.as_ref(),
-                embed_certs,
-            )?;
-            if globals.insecure_skip_tls_verify {
-                fields.insert("insecure-skip-tls-verify".to_owned(), json!(true));
-            }
-            upsert_entry(&paths, "clusters", "cluster", &name, fields)?;
-            line(format!("Cluster {name:?} set."))
-        }
-        Action::SetCredentials { name, embed_certs } => {
-            let mut fields = specified_fields([
-                ("token", &globals.token),
-                ("username", &globals.username),
-                ("password", &globals.password),
-            ]);
-            set_file_field(
-                &mut fields,
-                "client-certificate",
-                globals.client_certificate.as_ref(),
-                embed_certs,
-            )?;
-            set_file_field(&mut fields, "client-key", globals.client_key.as_ref(), embed_certs)?;
-            upsert_entry(&paths, "users", "user", &name, fields)?;
-            line(format!("User {name:?} set."))
-        }
+        } => set_cluster(globals, &paths, &name, proxy_url, embed_certs),
+        Action::SetCredentials { name, embed_certs } => set_credentials(globals, &paths, &name, embed_certs),
         Action::DeleteContext { name } => {
             let path = file_of_entry(&paths, "contexts", &name);
             remove(&paths, &merged, "contexts", "context", &name)?;
@@ -263,35 +221,7 @@ pub fn run(globals: &Globals, args: Args) -> anyhow::Result<()> {
             remove(&paths, &merged, "users", "user", &name)?;
             line(format!("deleted user {name} from {path}"))
         }
-        Action::RenameContext { old, new } => {
-            if entry(&merged, "contexts", &old).is_none() {
-                bail!(
-                    "cannot rename the context {old:?}, it's not in {}",
-                    file_of_entry(&paths, "contexts", &old)
-                );
-            }
-            if entry(&merged, "contexts", &new).is_some() {
-                bail!(
-                    "cannot rename the context {old:?}, the context {new:?} already exists in {}",
-                    file_of_entry(&paths, "contexts", &new)
-                );
-            }
-            edit_file(
-                &paths,
-                |file| entry(file, "contexts", &old).is_some(),
-                |file| {
-                    for entry in file["contexts"].as_array_mut().into_iter().flatten() {
-                        if entry["name"] == old.as_str() {
-                            entry["name"] = json!(new);
-                        }
-                    }
-                    if file["current-context"] == old.as_str() {
-                        file["current-context"] = json!(new);
-                    }
-                },
-            )?;
-            line(format!("Context {old:?} renamed to {new:?}."))
-        }
+        Action::RenameContext { old, new } => rename_context(&paths, &merged, &old, &new),
         Action::Set { path, value } => {
             set(&paths, &path, Some(&value))?;
             line(format!("Property {path:?} set."))
@@ -301,6 +231,92 @@ pub fn run(globals: &Globals, args: Args) -> anyhow::Result<()> {
             line(format!("Property {path:?} unset."))
         }
     }
+}
+
+fn set_context(globals: &Globals, paths: &[PathBuf], merged: &Value, name: &str) -> anyhow::Result<()> {
+    let existed = entry(merged, "contexts", name).is_some();
+    let fields = specified_fields([
+        ("cluster", &globals.cluster),
+        ("user", &globals.user.last().cloned()),
+        ("namespace", &globals.namespace),
+    ]);
+    upsert_entry(paths, "contexts", "context", name, fields)?;
+    line(format!(
+        "Context {name:?} {}.",
+        if existed { "modified" } else { "created" }
+    ))
+}
+
+fn set_cluster(
+    globals: &Globals,
+    paths: &[PathBuf],
+    name: &str,
+    proxy_url: Option<String>,
+    embed_certs: bool,
+) -> anyhow::Result<()> {
+    let mut fields = specified_fields([
+        ("server", &globals.server),
+        ("tls-server-name", &globals.tls_server_name),
+        ("proxy-url", &proxy_url),
+    ]);
+    set_file_field(
+        &mut fields,
+        "certificate-authority",
+        globals.certificate_authority.as_ref(),
+        embed_certs,
+    )?;
+    if globals.insecure_skip_tls_verify {
+        fields.insert("insecure-skip-tls-verify".to_owned(), json!(true));
+    }
+    upsert_entry(paths, "clusters", "cluster", name, fields)?;
+    line(format!("Cluster {name:?} set."))
+}
+
+fn set_credentials(globals: &Globals, paths: &[PathBuf], name: &str, embed_certs: bool) -> anyhow::Result<()> {
+    let mut fields = specified_fields([
+        ("token", &globals.token),
+        ("username", &globals.username),
+        ("password", &globals.password),
+    ]);
+    set_file_field(
+        &mut fields,
+        "client-certificate",
+        globals.client_certificate.as_ref(),
+        embed_certs,
+    )?;
+    set_file_field(&mut fields, "client-key", globals.client_key.as_ref(), embed_certs)?;
+    upsert_entry(paths, "users", "user", name, fields)?;
+    line(format!("User {name:?} set."))
+}
+
+fn rename_context(paths: &[PathBuf], merged: &Value, old: &str, new: &str) -> anyhow::Result<()> {
+    if entry(merged, "contexts", old).is_none() {
+        bail!(
+            "cannot rename the context {old:?}, it's not in {}",
+            file_of_entry(paths, "contexts", old)
+        );
+    }
+    if entry(merged, "contexts", new).is_some() {
+        bail!(
+            "cannot rename the context {old:?}, the context {new:?} already exists in {}",
+            file_of_entry(paths, "contexts", new)
+        );
+    }
+    edit_file(
+        paths,
+        |file| entry(file, "contexts", old).is_some(),
+        |file| {
+            for entry in file["contexts"].as_array_mut().into_iter().flatten() {
+                if entry["name"] == old {
+                    entry["name"] = json!(new);
+                }
+            }
+            if file["current-context"] == old {
+                file["current-context"] = json!(new);
+            }
+        },
+    )?;
+    line(format!("Context {old:?} renamed to {new:?}."))
 }
 
 /// Returns the fields whose flags were specified.

@@ -267,131 +267,147 @@ async fn set_paused(session: &Session, workload: &FetchedObject, paused: bool) -
 
 /// Returns the status message of a rollout, and whether the rollout is complete.
 fn progress(kind: &str, object: &Value) -> anyhow::Result<(String, bool)> {
-    let name = object["metadata"]["name"].as_str().unwrap_or_default();
-    let number = |value: &Value| value.as_i64().unwrap_or(0);
-    let (spec, status) = (&object["spec"], &object["status"]);
-    let observed = number(&object["metadata"]["generation"]) <= number(&status["observedGeneration"]);
     match kind {
-        "Deployment" => {
-            if !observed {
-                return Ok(("Waiting for deployment spec update to be observed...".to_owned(), false));
-            }
-            let deadline_exceeded = status["conditions"].as_array().into_iter().flatten().any(|condition| {
-                condition["type"] == "Progressing" && condition["reason"] == "ProgressDeadlineExceeded"
-            });
-            if deadline_exceeded {
-                bail!("deployment {name:?} exceeded its progress deadline");
-            }
-            let is_idle = trierarch_api::scale_to_zero::is_scaled_to_zero(object);
-            let wanted = if is_idle {
-                0
-            } else {
-                spec["replicas"].as_i64().unwrap_or(1)
-            };
-            let (total, updated, available) = (
-                number(&status["replicas"]),
-                number(&status["updatedReplicas"]),
-                number(&status["availableReplicas"]),
-            );
-            let waiting = format!("Waiting for deployment {name:?} rollout to finish: ");
-            Ok(if updated < wanted {
-                (
-                    format!("{waiting}{updated} out of {wanted} new replicas have been updated..."),
-                    false,
-                )
-            } else if total > updated {
-                (
-                    format!("{waiting}{} old replicas are pending termination...", total - updated),
-                    false,
-                )
-            } else if available < updated {
-                (
-                    format!("{waiting}{available} of {updated} updated replicas are available..."),
-                    false,
-                )
-            } else {
-                (format!("deployment {name:?} successfully rolled out"), true)
-            })
-        }
-        "DaemonSet" => {
-            if spec["updateStrategy"]["type"] == "OnDelete" {
-                bail!("rollout status is only available for RollingUpdate strategy type");
-            }
-            if !observed {
-                return Ok(("Waiting for daemon set spec update to be observed...".to_owned(), false));
-            }
-            let (wanted, updated, available) = (
-                number(&status["desiredNumberScheduled"]),
-                number(&status["updatedNumberScheduled"]),
-                number(&status["numberAvailable"]),
-            );
-            let waiting = format!("Waiting for daemon set {name:?} rollout to finish: ");
-            Ok(if updated < wanted {
-                (
-                    format!("{waiting}{updated} out of {wanted} new pods have been updated..."),
-                    false,
-                )
-            } else if available < wanted {
-                (
-                    format!("{waiting}{available} of {wanted} updated pods are available..."),
-                    false,
-                )
-            } else {
-                (format!("daemon set {name:?} successfully rolled out"), true)
-            })
-        }
-        "StatefulSet" => {
-            if spec["updateStrategy"]["type"] == "OnDelete" {
-                bail!("rollout status is only available for RollingUpdate strategy type");
-            }
-            if !observed {
-                return Ok((
-                    "Waiting for statefulset spec update to be observed...".to_owned(),
-                    false,
-                ));
-            }
-            let wanted = spec["replicas"].as_i64().unwrap_or(1);
-            let (ready, updated) = (number(&status["readyReplicas"]), number(&status["updatedReplicas"]));
-            if ready < wanted {
-                return Ok((format!("Waiting for {} pods to be ready...", wanted - ready), false));
-            }
-            let partition = number(&spec["updateStrategy"]["rollingUpdate"]["partition"]);
-            if partition > 0 {
-                return Ok(if updated < wanted - partition {
-                    (
-                        format!(
-                            "Waiting for partitioned roll out to finish: {updated} out of {} new pods have been updated...",
-                            wanted - partition
-                        ),
-                        false,
-                    )
-                } else {
-                    (
-                        format!("partitioned roll out complete: {updated} new pods have been updated..."),
-                        true,
-                    )
-                });
-            }
-            let revision = status["updateRevision"].as_str().unwrap_or_default();
-            Ok(if status["updateRevision"] == status["currentRevision"] {
-                (
-                    format!(
-                        "statefulset rolling update complete {} pods at revision {revision}...",
-                        number(&status["currentReplicas"])
-                    ),
-                    true,
-                )
-            } else {
-                (
-                    format!(
-                        "waiting for statefulset rolling update to complete {updated} pods at revision {revision}..."
-                    ),
-                    false,
-                )
-            })
-        }
+        "Deployment" => deployment_progress(object),
+        "DaemonSet" => daemon_set_progress(object),
+        "StatefulSet" => stateful_set_progress(object),
         other => bail!("no status viewer has been implemented for {other}"),
     }
+}
+
+fn number(value: &Value) -> i64 {
+    value.as_i64().unwrap_or(0)
+}
+
+/// Returns whether the object's status describes its current spec.
+fn is_observed(object: &Value) -> bool {
+    number(&object["metadata"]["generation"]) <= number(&object["status"]["observedGeneration"])
+}
+
+fn deployment_progress(object: &Value) -> anyhow::Result<(String, bool)> {
+    let name = object["metadata"]["name"].as_str().unwrap_or_default();
+    let (spec, status) = (&object["spec"], &object["status"]);
+    if !is_observed(object) {
+        return Ok(("Waiting for deployment spec update to be observed...".to_owned(), false));
+    }
+    let deadline_exceeded = status["conditions"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .any(|condition| condition["type"] == "Progressing" && condition["reason"] == "ProgressDeadlineExceeded");
+    if deadline_exceeded {
+        bail!("deployment {name:?} exceeded its progress deadline");
+    }
+    let is_idle = trierarch_api::scale_to_zero::is_scaled_to_zero(object);
+    let wanted = if is_idle {
+        0
+    } else {
+        spec["replicas"].as_i64().unwrap_or(1)
+    };
+    let (total, updated, available) = (
+        number(&status["replicas"]),
+        number(&status["updatedReplicas"]),
+        number(&status["availableReplicas"]),
+    );
+    let waiting = format!("Waiting for deployment {name:?} rollout to finish: ");
+    Ok(if updated < wanted {
+        (
+            format!("{waiting}{updated} out of {wanted} new replicas have been updated..."),
+            false,
+        )
+    } else if total > updated {
+        (
+            format!("{waiting}{} old replicas are pending termination...", total - updated),
+            false,
+        )
+    } else if available < updated {
+        (
+            format!("{waiting}{available} of {updated} updated replicas are available..."),
+            false,
+        )
+    } else {
+        (format!("deployment {name:?} successfully rolled out"), true)
+    })
+}
+
+fn daemon_set_progress(object: &Value) -> anyhow::Result<(String, bool)> {
+    let name = object["metadata"]["name"].as_str().unwrap_or_default();
+    let (spec, status) = (&object["spec"], &object["status"]);
+    if spec["updateStrategy"]["type"] == "OnDelete" {
+        bail!("rollout status is only available for RollingUpdate strategy type");
+    }
+    if !is_observed(object) {
+        return Ok(("Waiting for daemon set spec update to be observed...".to_owned(), false));
+    }
+    let (wanted, updated, available) = (
+        number(&status["desiredNumberScheduled"]),
+        number(&status["updatedNumberScheduled"]),
+        number(&status["numberAvailable"]),
+    );
+    let waiting = format!("Waiting for daemon set {name:?} rollout to finish: ");
+    Ok(if updated < wanted {
+        (
+            format!("{waiting}{updated} out of {wanted} new pods have been updated..."),
+            false,
+        )
+    } else if available < wanted {
+        (
+            format!("{waiting}{available} of {wanted} updated pods are available..."),
+            false,
+        )
+    } else {
+        (format!("daemon set {name:?} successfully rolled out"), true)
+    })
+}
+
+fn stateful_set_progress(object: &Value) -> anyhow::Result<(String, bool)> {
+    let (spec, status) = (&object["spec"], &object["status"]);
+    if spec["updateStrategy"]["type"] == "OnDelete" {
+        bail!("rollout status is only available for RollingUpdate strategy type");
+    }
+    if !is_observed(object) {
+        return Ok((
+            "Waiting for statefulset spec update to be observed...".to_owned(),
+            false,
+        ));
+    }
+    let wanted = spec["replicas"].as_i64().unwrap_or(1);
+    let (ready, updated) = (number(&status["readyReplicas"]), number(&status["updatedReplicas"]));
+    if ready < wanted {
+        return Ok((format!("Waiting for {} pods to be ready...", wanted - ready), false));
+    }
+    let partition = number(&spec["updateStrategy"]["rollingUpdate"]["partition"]);
+    if partition > 0 {
+        return Ok(if updated < wanted - partition {
+            (
+                format!(
+                    "Waiting for partitioned roll out to finish: {updated} out of {} new pods have been updated...",
+                    wanted - partition
+                ),
+                false,
+            )
+        } else {
+            (
+                format!("partitioned roll out complete: {updated} new pods have been updated..."),
+                true,
+            )
+        });
+    }
+    let revision = status["updateRevision"].as_str().unwrap_or_default();
+    Ok(if status["updateRevision"] == status["currentRevision"] {
+        (
+            format!(
+                "statefulset rolling update complete {} pods at revision {revision}...",
+                number(&status["currentReplicas"])
+            ),
+            true,
+        )
+    } else {
+        (
+            format!("waiting for statefulset rolling update to complete {updated} pods at revision {revision}..."),
+            false,
+        )
+    })
 }
 
 async fn status(

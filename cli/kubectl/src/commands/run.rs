@@ -409,12 +409,45 @@ pub struct ExposeArgs {
 }
 
 fn build_service(args: &ExposeArgs, object: &Value) -> anyhow::Result<Value> {
-    let kind = object["kind"].as_str().unwrap_or_default();
-    let template = if kind == "Pod" {
-        object
-    } else {
-        &object["spec"]["template"]
+    let selector = service_selector(args, object)?;
+    let ports = service_ports(args, &declared_ports(object))?;
+    let name = args
+        .name
+        .clone()
+        .unwrap_or_else(|| object["metadata"]["name"].as_str().unwrap_or_default().to_owned());
+    let mut spec = json!({"ports": ports, "selector": selector});
+    for (field, value) in [
+        ("type", &args.kind),
+        ("clusterIP", &args.cluster_ip),
+        ("loadBalancerIP", &args.load_balancer_ip),
+        ("sessionAffinity", &args.session_affinity),
+    ] {
+        if let Some(value) = value {
+            spec[field] = json!(value);
+        }
+    }
+    if let Some(address) = &args.external_ip {
+        spec["externalIPs"] = json!([address]);
+    }
+    let labels = match &args.labels {
+        Some(labels) => super::label::parse_pairs(labels)?,
+        None => object["metadata"]["labels"].clone(),
     };
+    let mut service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec, "status": {"loadBalancer": {}}});
+    if labels.as_object().is_some_and(|labels| !labels.is_empty()) {
+        service["metadata"]["labels"] = labels;
+    }
+    if let Some(text) = &args.overrides {
+        let patch: Value =
+            serde_json::from_str(text).map_err(|error| anyhow::anyhow!("invalid --overrides: {error}"))?;
+        trierarch_api::merge::json::merge(&mut service, &patch);
+    }
+    Ok(service)
+}
+
+/// Returns the selector from `--selector`, or else the one that matches the pods of `object`.
+fn service_selector(args: &ExposeArgs, object: &Value) -> anyhow::Result<Value> {
+    let kind = object["kind"].as_str().unwrap_or_default();
     let selector = match (&args.selector, kind) {
         (Some(text), _) => super::label::parse_pairs(text)?,
         (None, "Pod") => match &object["metadata"]["labels"] {
@@ -443,7 +476,18 @@ fn build_service(args: &ExposeArgs, object: &Value) -> anyhow::Result<Value> {
         }
         (None, other) => bail!("cannot expose a {other}"),
     };
-    let declared: Vec<(u64, String)> = if kind == "Service" {
+    Ok(selector)
+}
+
+/// Returns the number and protocol of each port that a Service, a pod or a pod template declares.
+fn declared_ports(object: &Value) -> Vec<(u64, String)> {
+    let kind = object["kind"].as_str().unwrap_or_default();
+    let template = if kind == "Pod" {
+        object
+    } else {
+        &object["spec"]["template"]
+    };
+    if kind == "Service" {
         object["spec"]["ports"]
             .as_array()
             .into_iter()
@@ -468,7 +512,11 @@ fn build_service(args: &ExposeArgs, object: &Value) -> anyhow::Result<Value> {
                 )
             })
             .collect()
-    };
+    }
+}
+
+/// Returns the Service's ports: those in `--port`, or else all that are `declared`.
+fn service_ports(args: &ExposeArgs, declared: &[(u64, String)]) -> anyhow::Result<Vec<Value>> {
     let numbers: Vec<u64> = match &args.port {
         Some(text) => text
             .split(',')
@@ -504,38 +552,7 @@ fn build_service(args: &ExposeArgs, object: &Value) -> anyhow::Result<Value> {
         }
         ports.push(port);
     }
-    let name = args
-        .name
-        .clone()
-        .unwrap_or_else(|| object["metadata"]["name"].as_str().unwrap_or_default().to_owned());
-    let mut spec = json!({"ports": ports, "selector": selector});
-    for (field, value) in [
-        ("type", &args.kind),
-        ("clusterIP", &args.cluster_ip),
-        ("loadBalancerIP", &args.load_balancer_ip),
-        ("sessionAffinity", &args.session_affinity),
-    ] {
-        if let Some(value) = value {
-            spec[field] = json!(value);
-        }
-    }
-    if let Some(address) = &args.external_ip {
-        spec["externalIPs"] = json!([address]);
-    }
-    let labels = match &args.labels {
-        Some(labels) => super::label::parse_pairs(labels)?,
-        None => object["metadata"]["labels"].clone(),
-    };
-    let mut service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec, "status": {"loadBalancer": {}}});
-    if labels.as_object().is_some_and(|labels| !labels.is_empty()) {
-        service["metadata"]["labels"] = labels;
-    }
-    if let Some(text) = &args.overrides {
-        let patch: Value =
-            serde_json::from_str(text).map_err(|error| anyhow::anyhow!("invalid --overrides: {error}"))?;
-        trierarch_api::merge::json::merge(&mut service, &patch);
-    }
-    Ok(service)
+    Ok(ports)
 }
 
 /// Creates a Service for the pods of each selected object.

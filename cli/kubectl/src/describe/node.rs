@@ -13,28 +13,7 @@ const ROLE_LABEL_PREFIX: &str = "node-role.kubernetes.io/";
 pub fn describe(node: &Value, lease: Option<&Value>, pods: Option<&Value>, now: Timestamp) -> String {
     let (spec, status) = (&node["spec"], &node["status"]);
     let mut out = format!("Name:\t{}\n", text(&node["metadata"]["name"]));
-    let mut roles: Vec<&str> = node["metadata"]["labels"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter_map(|(key, value)| {
-            if key == "kubernetes.io/role" {
-                value.as_str()
-            } else {
-                key.strip_prefix(ROLE_LABEL_PREFIX)
-            }
-        })
-        .filter(|role| !role.is_empty())
-        .collect();
-    roles.sort_unstable();
-    out.push_str(&format!(
-        "Roles:\t{}\n",
-        if roles.is_empty() {
-            "<none>".to_owned()
-        } else {
-            roles.join(",")
-        }
-    ));
+    out.push_str(&roles(node));
     out.push_str(&parts::labels(node));
     out.push_str(&parts::annotations("Annotations", &node["metadata"]["annotations"]));
     out.push_str(&format!(
@@ -58,23 +37,7 @@ pub fn describe(node: &Value, lease: Option<&Value>, pods: Option<&Value>, now: 
             text(&node["metadata"]["name"])
         )),
     }
-    let conditions = status["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
-    if !conditions.is_empty() {
-        out.push_str("Conditions:\n  Type\tStatus\tLastHeartbeatTime\tLastTransitionTime\tReason\tMessage\n");
-        out.push_str("  ----\t------\t-----------------\t------------------\t------\t-------\n");
-        for condition in conditions {
-            let part = |field: &str| text(&condition[field]).to_owned();
-            out.push_str(&format!(
-                "  {} \t{} \t{} \t{} \t{} \t{}\n",
-                part("type"),
-                part("status"),
-                time(&condition["lastHeartbeatTime"]),
-                time(&condition["lastTransitionTime"]),
-                part("reason"),
-                part("message")
-            ));
-        }
-    }
+    out.push_str(&conditions(status));
     out.push_str("Addresses:\n");
     for address in status["addresses"].as_array().into_iter().flatten() {
         out.push_str(&format!(
@@ -91,21 +54,7 @@ pub fn describe(node: &Value, lease: Option<&Value>, pods: Option<&Value>, now: 
             }
         }
     }
-    let info = &status["nodeInfo"];
-    out.push_str("System Info:\n");
-    for (title, field) in [
-        ("Machine ID", "machineID"),
-        ("System UUID", "systemUUID"),
-        ("Boot ID", "bootID"),
-        ("Kernel Version", "kernelVersion"),
-        ("OS Image", "osImage"),
-        ("Operating System", "operatingSystem"),
-        ("Architecture", "architecture"),
-        ("Container Runtime Version", "containerRuntimeVersion"),
-        ("Kubelet Version", "kubeletVersion"),
-    ] {
-        out.push_str(&format!("  {title}:\t{}\n", text(&info[field])));
-    }
+    out.push_str(&system_info(&status["nodeInfo"]));
     if let Some(range) = spec["podCIDR"].as_str().filter(|range| !range.is_empty()) {
         out.push_str(&format!("PodCIDR:\t{range}\n"));
     }
@@ -124,6 +73,67 @@ pub fn describe(node: &Value, lease: Option<&Value>, pods: Option<&Value>, now: 
     match pods {
         Some(pods) => out.push_str(&resources(status, pods, now)),
         None => out.push_str("Pods:\tnot authorized\n"),
+    }
+    out
+}
+
+fn roles(node: &Value) -> String {
+    let mut roles: Vec<&str> = node["metadata"]["labels"]
+        .as_object()
+        .into_iter()
+        .flatten()
+        .filter_map(|(key, value)| {
+            if key == "kubernetes.io/role" {
+                value.as_str()
+            } else {
+                key.strip_prefix(ROLE_LABEL_PREFIX)
+            }
+        })
+        .filter(|role| !role.is_empty())
+        .collect();
+    roles.sort_unstable();
+    if roles.is_empty() {
+        return "Roles:\t<none>\n".to_owned();
+    }
+    format!("Roles:\t{}\n", roles.join(","))
+}
+
+fn conditions(status: &Value) -> String {
+    let mut out = String::new();
+    let conditions = status["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
+    if !conditions.is_empty() {
+        out.push_str("Conditions:\n  Type\tStatus\tLastHeartbeatTime\tLastTransitionTime\tReason\tMessage\n");
+        out.push_str("  ----\t------\t-----------------\t------------------\t------\t-------\n");
+        for condition in conditions {
+            let part = |field: &str| text(&condition[field]).to_owned();
+            out.push_str(&format!(
+                "  {} \t{} \t{} \t{} \t{} \t{}\n",
+                part("type"),
+                part("status"),
+                time(&condition["lastHeartbeatTime"]),
+                time(&condition["lastTransitionTime"]),
+                part("reason"),
+                part("message")
+            ));
+        }
+    }
+    out
+}
+
+fn system_info(info: &Value) -> String {
+    let mut out = "System Info:\n".to_owned();
+    for (title, field) in [
+        ("Machine ID", "machineID"),
+        ("System UUID", "systemUUID"),
+        ("Boot ID", "bootID"),
+        ("Kernel Version", "kernelVersion"),
+        ("OS Image", "osImage"),
+        ("Operating System", "operatingSystem"),
+        ("Architecture", "architecture"),
+        ("Container Runtime Version", "containerRuntimeVersion"),
+        ("Kubelet Version", "kubeletVersion"),
+    ] {
+        out.push_str(&format!("  {title}:\t{}\n", text(&info[field])));
     }
     out
 }

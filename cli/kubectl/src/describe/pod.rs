@@ -31,24 +31,7 @@ pub fn describe(pod: &Value, now: Timestamp) -> String {
     }
     out.push_str(&parts::labels(pod));
     out.push_str(&parts::annotations("Annotations", &pod["metadata"]["annotations"]));
-    let phase = text(&status["phase"]);
-    if pod["metadata"]["deletionTimestamp"].is_string() && !["Failed", "Succeeded"].contains(&phase) {
-        out.push_str(&format!(
-            "Status:\tTerminating (lasts {})\n",
-            duration::age(&pod["metadata"]["deletionTimestamp"], now)
-        ));
-        out.push_str(&format!(
-            "Termination Grace Period:\t{}s\n",
-            number(&pod["metadata"]["deletionGracePeriodSeconds"])
-        ));
-    } else {
-        out.push_str(&format!("Status:\t{phase}\n"));
-    }
-    for (title, field) in [("Reason", "reason"), ("Message", "message")] {
-        if let Some(value) = status[field].as_str().filter(|value| !value.is_empty()) {
-            out.push_str(&format!("{title}:\t{value}\n"));
-        }
-    }
+    out.push_str(&phase_and_reason(pod, now));
     out.push_str(&seccomp(&spec["securityContext"], ""));
     out.push_str(&format!("IP:\t{}\n", text(&status["podIP"])));
     let addresses = status["podIPs"].as_array().map(Vec::as_slice).unwrap_or_default();
@@ -82,6 +65,41 @@ pub fn describe(pod: &Value, now: Timestamp) -> String {
             out.push_str(&containers(title, &spec[field], Some((&status[statuses], pod)), ""));
         }
     }
+    out.push_str(&gates_and_conditions(spec, status));
+    out.push_str(&volumes(&spec["volumes"], ""));
+    out.push_str(&format!("QoS Class:\t{}\n", text(&status["qosClass"])));
+    out.push_str(&parts::map("Node-Selectors", &spec["nodeSelector"]));
+    out.push_str(&parts::tolerations("Tolerations", &spec["tolerations"]));
+    out.push_str(&topology_spread_constraints(&spec["topologySpreadConstraints"], ""));
+    out
+}
+
+fn phase_and_reason(pod: &Value, now: Timestamp) -> String {
+    let status = &pod["status"];
+    let mut out = String::new();
+    let phase = text(&status["phase"]);
+    if pod["metadata"]["deletionTimestamp"].is_string() && !["Failed", "Succeeded"].contains(&phase) {
+        out.push_str(&format!(
+            "Status:\tTerminating (lasts {})\n",
+            duration::age(&pod["metadata"]["deletionTimestamp"], now)
+        ));
+        out.push_str(&format!(
+            "Termination Grace Period:\t{}s\n",
+            number(&pod["metadata"]["deletionGracePeriodSeconds"])
+        ));
+    } else {
+        out.push_str(&format!("Status:\t{phase}\n"));
+    }
+    for (title, field) in [("Reason", "reason"), ("Message", "message")] {
+        if let Some(value) = status[field].as_str().filter(|value| !value.is_empty()) {
+            out.push_str(&format!("{title}:\t{value}\n"));
+        }
+    }
+    out
+}
+
+fn gates_and_conditions(spec: &Value, status: &Value) -> String {
+    let mut out = String::new();
     let conditions = status["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
     let gates = spec["readinessGates"].as_array().map(Vec::as_slice).unwrap_or_default();
     if !gates.is_empty() {
@@ -107,11 +125,6 @@ pub fn describe(pod: &Value, now: Timestamp) -> String {
             ));
         }
     }
-    out.push_str(&volumes(&spec["volumes"], ""));
-    out.push_str(&format!("QoS Class:\t{}\n", text(&status["qosClass"])));
-    out.push_str(&parts::map("Node-Selectors", &spec["nodeSelector"]));
-    out.push_str(&parts::tolerations("Tolerations", &spec["tolerations"]));
-    out.push_str(&topology_spread_constraints(&spec["topologySpreadConstraints"], ""));
     out
 }
 
@@ -584,48 +597,56 @@ fn volume_source(volume: &Value) -> String {
         );
     }
     if let Some(s) = source("downwardAPI") {
-        let mut out =
-            "    Type:\tDownwardAPI (a volume populated by information about the pod)\n    Items:\n".to_owned();
-        for item in s["items"].as_array().into_iter().flatten() {
-            let from = if item["fieldRef"].is_object() {
-                &item["fieldRef"]["fieldPath"]
-            } else {
-                &item["resourceFieldRef"]["resource"]
-            };
-            out.push_str(&format!("      {} -> {}\n", text(from), text(&item["path"])));
-        }
-        return out;
+        return downward_api_source(s);
     }
     if let Some(s) = source("projected") {
-        let mut out = "    Type:\tProjected (a volume that contains injected data from multiple sources)\n".to_owned();
-        for part in s["sources"].as_array().into_iter().flatten() {
-            if part["secret"].is_object() {
-                out.push_str(&format!(
-                    "    SecretName:\t{}\n    Optional:\t{}\n",
-                    text(&part["secret"]["name"]),
-                    optional(&part["secret"])
-                ));
-            } else if part["downwardAPI"].is_object() {
-                out.push_str("    DownwardAPI:\ttrue\n");
-            } else if part["configMap"].is_object() {
-                out.push_str(&format!(
-                    "    ConfigMapName:\t{}\n    Optional:\t{}\n",
-                    text(&part["configMap"]["name"]),
-                    optional(&part["configMap"])
-                ));
-            } else if part["serviceAccountToken"].is_object() {
-                out.push_str(&format!(
-                    "    TokenExpirationSeconds:\t{}\n",
-                    number(&part["serviceAccountToken"]["expirationSeconds"])
-                ));
-            }
-        }
-        return out;
+        return projected_source(s);
     }
     match volume.as_object().into_iter().flatten().find(|(key, _)| *key != "name") {
         Some((kind, _)) => format!("    Type:\t{kind}\n"),
         None => "  <unknown>\n".to_owned(),
     }
+}
+
+fn downward_api_source(source: &Value) -> String {
+    let mut out = "    Type:\tDownwardAPI (a volume populated by information about the pod)\n    Items:\n".to_owned();
+    for item in source["items"].as_array().into_iter().flatten() {
+        let from = if item["fieldRef"].is_object() {
+            &item["fieldRef"]["fieldPath"]
+        } else {
+            &item["resourceFieldRef"]["resource"]
+        };
+        out.push_str(&format!("      {} -> {}\n", text(from), text(&item["path"])));
+    }
+    out
+}
+
+fn projected_source(source: &Value) -> String {
+    let optional = |value: &Value| value["optional"] == true;
+    let mut out = "    Type:\tProjected (a volume that contains injected data from multiple sources)\n".to_owned();
+    for part in source["sources"].as_array().into_iter().flatten() {
+        if part["secret"].is_object() {
+            out.push_str(&format!(
+                "    SecretName:\t{}\n    Optional:\t{}\n",
+                text(&part["secret"]["name"]),
+                optional(&part["secret"])
+            ));
+        } else if part["downwardAPI"].is_object() {
+            out.push_str("    DownwardAPI:\ttrue\n");
+        } else if part["configMap"].is_object() {
+            out.push_str(&format!(
+                "    ConfigMapName:\t{}\n    Optional:\t{}\n",
+                text(&part["configMap"]["name"]),
+                optional(&part["configMap"])
+            ));
+        } else if part["serviceAccountToken"].is_object() {
+            out.push_str(&format!(
+                "    TokenExpirationSeconds:\t{}\n",
+                number(&part["serviceAccountToken"]["expirationSeconds"])
+            ));
+        }
+    }
+    out
 }
 
 #[cfg(test)]

@@ -186,17 +186,11 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     check_token(&join)?;
     args.node
         .check(&instance.data_dir, args.cpu_millis, args.memory_bytes)?;
-    let images_dir = args.images_dir.unwrap_or_else(|| args.data_dir.join("images"));
+    let images_dir = args.images_dir.clone().unwrap_or_else(|| args.data_dir.join("images"));
     if args.service {
         crate::cluster::check::check_nftables()?;
         crate::commands::cluster::health::warn(&instance);
-        let mut paths: Vec<&Path> = vec![&args.data_dir, &images_dir, &args.resolv_conf];
-        paths.extend(args.pod_manifest_path.as_deref());
-        paths.extend(args.file.config.as_deref());
-        paths.extend(args.image_import_dir.as_deref());
-        paths.push(&args.private_registry);
-        service::check(Role::Agent, &paths)?;
-        service::install(&instance, join.token.as_ref())?;
+        install_service(&args, &instance, &images_dir, join.token.as_ref())?;
         println!(
             "Node {name} is ready at {address}. To see it, run on a master: KUBECONFIG=$(trierarch kubeconfig) trierarch kubectl get nodes"
         );
@@ -214,55 +208,10 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         {
             tracing::warn!(error = format!("{error:#}"), "Could not save the node's record");
         }
-        let mut config = AgentConfig::new(
-            &name,
-            address,
-            identity.client.clone(),
-            Arc::clone(&identity.serving) as _,
-            identity.authority_pem.clone().into_bytes(),
-        );
-        // The masters hold pushed and imported images under any name, so they are tried before the registry in the
-        // image's name.
-        let mirror = |url: &String| Mirror {
-            url: url.clone(),
-            auth: Auth::Anonymous,
-            ca_pem: Some(identity.authority_pem.clone().into_bytes()),
-        };
-        config.credentials = Some(Arc::clone(&identity.credentials));
-        config.registries.mirrors = args.join.iter().map(mirror).collect();
-        config.cluster_dns = args.networks.dns_address();
-        (config.cluster_cidr, config.service_cidr) = (args.networks.pod_cidr, args.networks.service_cidr);
-        config.cluster_domain = args.networks.cluster_domain;
-        args.node.apply(&mut config);
-        config.images_dir = images_dir;
-        config.image_import_dir = args.image_import_dir;
-        let registries = RegistriesFile::new(args.private_registry, args.disable_default_registry_endpoint);
-        config.registries_file = Some(Arc::new(registries));
-        config.data_dir = args.data_dir;
-        config.cgroup_parent = args.cgroup_parent;
-        config.resolv_conf = args.resolv_conf;
-        config.pod_manifest_path = args.pod_manifest_path;
-        config.has_ingress_access_log = args.ingress_access_log;
-        config.host_firewall = match (args.supervised, args.no_firewall_rules) {
-            (true, _) => HostFirewall::Ignore,
-            (false, true) => HostFirewall::Close,
-            (false, false) => HostFirewall::Open,
-        };
-        config.system_log_dir = (!args.supervised).then(|| PathBuf::from("/var/log"));
-        config.cpu_millis = args.cpu_millis.and_then(|millis| i64::try_from(millis).ok());
-        config.memory_bytes = args.memory_bytes.and_then(|bytes| i64::try_from(bytes).ok());
+        let config = agent_config(args, &name, address, &identity, images_dir);
         actix_rt::spawn(identity.clone().rotate_client_certificate());
         actix_rt::spawn(identity.rotate_serving_certificate());
-        let shutdown = async {
-            use tokio::signal::unix::{SignalKind, signal};
-            match signal(SignalKind::terminate()) {
-                Ok(mut terminate) => {
-                    terminate.recv().await;
-                }
-                Err(error) => tracing::error!(%error, "Cannot receive signals"),
-            }
-        };
-        trierarch_agent::run(config, shutdown).await?;
+        trierarch_agent::run(config, wait_for_sigterm()).await?;
         Ok(())
     };
     let runtime = trierarch_agent::threads::runtime()?;
@@ -271,5 +220,72 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         run()
     } else {
         address::restart_on_change(address.into(), masters, run)
+    }
+}
+
+/// Checks that a systemd unit can use the paths in `args`, and installs the unit.
+fn install_service(
+    args: &Args,
+    instance: &Instance,
+    images_dir: &Path,
+    token: Option<&JoinToken>,
+) -> anyhow::Result<()> {
+    let mut paths: Vec<&Path> = vec![&args.data_dir, images_dir, &args.resolv_conf];
+    paths.extend(args.pod_manifest_path.as_deref());
+    paths.extend(args.file.config.as_deref());
+    paths.extend(args.image_import_dir.as_deref());
+    paths.push(&args.private_registry);
+    service::check(Role::Agent, &paths)?;
+    service::install(instance, token)
+}
+
+fn agent_config(args: Args, name: &str, address: Ipv4Addr, identity: &Identity, images_dir: PathBuf) -> AgentConfig {
+    let mut config = AgentConfig::new(
+        name,
+        address,
+        identity.client.clone(),
+        Arc::clone(&identity.serving) as _,
+        identity.authority_pem.clone().into_bytes(),
+    );
+    // The masters hold pushed and imported images under any name, so they are tried before the registry in the
+    // image's name.
+    let mirror = |url: &String| Mirror {
+        url: url.clone(),
+        auth: Auth::Anonymous,
+        ca_pem: Some(identity.authority_pem.clone().into_bytes()),
+    };
+    config.credentials = Some(Arc::clone(&identity.credentials));
+    config.registries.mirrors = args.join.iter().map(mirror).collect();
+    config.cluster_dns = args.networks.dns_address();
+    (config.cluster_cidr, config.service_cidr) = (args.networks.pod_cidr, args.networks.service_cidr);
+    config.cluster_domain = args.networks.cluster_domain;
+    args.node.apply(&mut config);
+    config.images_dir = images_dir;
+    config.image_import_dir = args.image_import_dir;
+    let registries = RegistriesFile::new(args.private_registry, args.disable_default_registry_endpoint);
+    config.registries_file = Some(Arc::new(registries));
+    config.data_dir = args.data_dir;
+    config.cgroup_parent = args.cgroup_parent;
+    config.resolv_conf = args.resolv_conf;
+    config.pod_manifest_path = args.pod_manifest_path;
+    config.has_ingress_access_log = args.ingress_access_log;
+    config.host_firewall = match (args.supervised, args.no_firewall_rules) {
+        (true, _) => HostFirewall::Ignore,
+        (false, true) => HostFirewall::Close,
+        (false, false) => HostFirewall::Open,
+    };
+    config.system_log_dir = (!args.supervised).then(|| PathBuf::from("/var/log"));
+    config.cpu_millis = args.cpu_millis.and_then(|millis| i64::try_from(millis).ok());
+    config.memory_bytes = args.memory_bytes.and_then(|bytes| i64::try_from(bytes).ok());
+    config
+}
+
+async fn wait_for_sigterm() {
+    use tokio::signal::unix::{SignalKind, signal};
+    match signal(SignalKind::terminate()) {
+        Ok(mut terminate) => {
+            terminate.recv().await;
+        }
+        Err(error) => tracing::error!(%error, "Cannot receive signals"),
     }
 }

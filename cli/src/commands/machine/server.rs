@@ -2,10 +2,11 @@
 
 use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use trierarch_client::JoinToken;
 use trierarch_controlplane::backups::Target;
 use trierarch_controlplane::identity::pki;
 use trierarch_controlplane::join::load_membership;
@@ -126,35 +127,12 @@ pub struct Args {
 pub fn run(args: Args) -> anyhow::Result<()> {
     let name = machine::name(args.name.as_deref())?;
     let (advertise, has_fixed_address) = (address_to_advertise(&args)?, configured_address(&args).is_some());
-    let instance = Instance {
-        data_dir: std::path::absolute(&args.data_dir)?,
-        role: Role::Server,
-        name: name.clone(),
-        address: advertise,
-        servers: vec![format!("https://{}", SocketAddr::new(advertise, args.listen.port()))],
-        networks: args.networks.clone(),
-        sans: args.sans.clone(),
-        cgroup_parent: None,
-        ports: vec![args.listen.port(), args.peer_listen.port()],
-        is_service: service::is_started_by_unit(),
-    };
+    let instance = describe_instance(&args, &name, advertise)?;
     let creates_cluster = args.init || args.backups.restore.is_some();
     let is_first_start = creates_cluster && !pki::bundle_path(&args.data_dir).exists();
     let has_joined = !args.service && matches!(load_membership(&args.data_dir), Ok(Some(member)) if member.joined);
     let token = super::agent::token_to_start(args.token.as_deref(), args.token_file.as_deref(), has_joined)?;
-    let start = match (args.init, args.join.is_empty(), token.clone()) {
-        (true, ..) => Start::Init,
-        (false, false, Some(token)) => Start::Join {
-            servers: args.join.clone(),
-            token,
-        },
-        (false, false, None) if !has_joined => {
-            bail!(
-                "joining needs the cluster's server token: pass --token-file or --token; trierarch join-token on a master prints it"
-            )
-        }
-        (false, ..) => Start::Resume,
-    };
+    let start = start_mode(&args, token.clone(), has_joined)?;
     let images_dir = args.images_dir.unwrap_or_else(|| args.data_dir.join("images"));
     let load_balancer_range = args.range.outside(&args.networks)?;
     let is_setup = args.service || !pki::bundle_path(&args.data_dir).exists();
@@ -169,13 +147,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     if args.service {
         let mut paths = vec![args.data_dir.as_path(), &images_dir];
         paths.extend(args.external_auth.paths());
-        match backups.as_ref().map(|schedule| &schedule.target) {
-            Some(Target::Directory(path)) => paths.push(path),
-            Some(bucket) => {
-                crate::invocation::block_on(bucket.list()).context("cannot use the bucket for backups")?;
-                service::save_aws_environment()?;
-            }
-            None => {}
+        if let Some(schedule) = &backups {
+            paths.extend(prepare_backup_target(&schedule.target)?);
         }
         paths.extend(args.encryption.encryption_provider_config.as_deref());
         paths.extend(args.audit.files());
@@ -208,25 +181,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
         load_balancer_range,
     };
     if !args.supervised {
-        extras.on_serving = Some(Box::new(move || {
-            // A service's output goes to the journal, which must not contain tokens.
-            let result = instance
-                .save()
-                .and_then(|()| instance.write_kubeconfig())
-                .and_then(|()| {
-                    if instance.is_service {
-                        Ok(())
-                    } else {
-                        print_next_steps(&instance, is_first_start)
-                    }
-                });
-            if let Err(error) = result {
-                tracing::warn!(
-                    error = format!("{error:#}"),
-                    "Could not write the administrator's kubeconfig"
-                );
-            }
-        }));
+        extras.on_serving = Some(Box::new(move || publish_instance(&instance, is_first_start)));
     }
     let Networks {
         pod_cidr,
@@ -259,12 +214,81 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     } else {
         address::restart_on_change(advertise, args.join, run)
     };
-    exit_result.map_err(
-        |error| match error.chain().find_map(|cause| cause.downcast_ref::<OpenError>()) {
-            Some(store) if store.is_damage() => crate::invocation::Exit::from_error(STORE_CORRUPT_EXIT_CODE, &error),
-            _ => error,
+    exit_result.map_err(with_exit_code)
+}
+
+/// Returns the record by which other commands find this master.
+fn describe_instance(args: &Args, name: &str, advertise: IpAddr) -> anyhow::Result<Instance> {
+    Ok(Instance {
+        data_dir: std::path::absolute(&args.data_dir)?,
+        role: Role::Server,
+        name: name.to_owned(),
+        address: advertise,
+        servers: vec![format!("https://{}", SocketAddr::new(advertise, args.listen.port()))],
+        networks: args.networks.clone(),
+        sans: args.sans.clone(),
+        cgroup_parent: None,
+        ports: vec![args.listen.port(), args.peer_listen.port()],
+        is_service: service::is_started_by_unit(),
+    })
+}
+
+/// Decides whether the master creates a cluster, joins one, or resumes from its data directory.
+fn start_mode(args: &Args, token: Option<JoinToken>, has_joined: bool) -> anyhow::Result<Start> {
+    let start = match (args.init, args.join.is_empty(), token) {
+        (true, ..) => Start::Init,
+        (false, false, Some(token)) => Start::Join {
+            servers: args.join.clone(),
+            token,
         },
-    )
+        (false, false, None) if !has_joined => {
+            bail!(
+                "joining needs the cluster's server token: pass --token-file or --token; trierarch join-token on a master prints it"
+            )
+        }
+        (false, ..) => Start::Resume,
+    };
+    Ok(start)
+}
+
+/// Returns the directory for backups, which the systemd unit must be able to use. For a bucket, checks the access and
+/// saves the credentials for the unit instead.
+fn prepare_backup_target(target: &Target) -> anyhow::Result<Option<&Path>> {
+    if let Target::Directory(path) = target {
+        return Ok(Some(path));
+    }
+    crate::invocation::block_on(target.list()).context("cannot use the bucket for backups")?;
+    service::save_aws_environment()?;
+    Ok(None)
+}
+
+/// Saves the record and the administrator's kubeconfig of a master that has begun to serve, and prints the next steps.
+fn publish_instance(instance: &Instance, is_first_start: bool) {
+    // A service's output goes to the journal, which must not contain tokens.
+    let result = instance
+        .save()
+        .and_then(|()| instance.write_kubeconfig())
+        .and_then(|()| {
+            if instance.is_service {
+                Ok(())
+            } else {
+                print_next_steps(instance, is_first_start)
+            }
+        });
+    if let Err(error) = result {
+        tracing::warn!(
+            error = format!("{error:#}"),
+            "Could not write the administrator's kubeconfig"
+        );
+    }
+}
+
+/// Gives an error that a corrupt store caused the exit code [`STORE_CORRUPT_EXIT_CODE`].
+fn with_exit_code(error: anyhow::Error) -> anyhow::Error {
+    match error.chain().find_map(|cause| cause.downcast_ref::<OpenError>()) {
+        Some(store) if store.is_damage() => crate::invocation::Exit::from_error(STORE_CORRUPT_EXIT_CODE, &error),
+        _ => error,
+    }
 }
 
 fn configured_address(args: &Args) -> Option<IpAddr> {

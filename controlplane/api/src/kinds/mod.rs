@@ -72,6 +72,7 @@ pub fn builtins() -> Vec<Kind> {
 }
 
 /// Returns the kinds that are validated by functions alone, without the constraints of the built-in schema.
+#[expect(clippy::too_many_lines, reason = "this is one flat table")]
 fn function_validated_kinds() -> Vec<Kind> {
     vec![
         Kind {

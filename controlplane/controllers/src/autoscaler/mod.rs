@@ -189,6 +189,43 @@ impl Autoscalers {
             view: context.view,
             now,
         };
+        let is_within_bounds = (min_replicas..=max_replicas).contains(&current);
+        let (wanted, rescale_reason) = match self.recommend(autoscaler, spec, &workload, is_within_bounds, status)? {
+            Ok(recommendation) => recommendation,
+            Err((reason, message)) => return report_failure(status, "ScalingActive", reason, message),
+        };
+        let desired = wanted.min(max_replicas).max(min_replicas);
+        conditions::set(
+            status,
+            "ScalingLimited",
+            wanted != desired,
+            limit_reason(wanted, desired),
+            now,
+        );
+        let was_zero = is_true(&value, "ScaledToZero");
+        Some(rescale(
+            autoscaler,
+            &target,
+            desired,
+            &rescale_reason,
+            was_zero,
+            status,
+            now,
+        ))
+    }
+
+    /// Returns the replica count that the metrics call for with an explanation, or else the reason and message of a
+    /// failure. Returns `None` while any metrics request is pending.
+    fn recommend(
+        &self,
+        autoscaler: &Object,
+        spec: &Value,
+        workload: &Workload<'_>,
+        is_within_bounds: bool,
+        status: &mut Value,
+    ) -> Option<Result<(usize, String), (&'static str, String)>> {
+        let current = workload.target.replicas;
+        let now = workload.now;
         let pending_proposals: Vec<_> = items(spec, "metrics")
             .map(|metric| workload.propose(metric, &self.readings))
             .collect();
@@ -202,8 +239,8 @@ impl Autoscalers {
             })
             .collect();
         let highest = proposals.iter().flatten().max_by_key(|proposal| proposal.replicas);
-        let (wanted, rescale_reason) = match (highest, proposals.iter().find_map(|proposal| proposal.as_ref().err())) {
-            _ if !(min_replicas..=max_replicas).contains(&current) => (
+        let recommendation = match (highest, proposals.iter().find_map(|proposal| proposal.as_ref().err())) {
+            _ if !is_within_bounds => (
                 current,
                 "Current number of replicas outside of Spec.MinReplicas and Spec.MaxReplicas".to_owned(),
             ),
@@ -234,48 +271,65 @@ impl Autoscalers {
                 )
             }
             (_, failure) => {
-                let (reason, error_message) = failure
+                let failure = failure
                     .cloned()
                     .unwrap_or(("InvalidMetricSourceType", "the autoscaler has no metrics".to_owned()));
-                return report_failure(status, "ScalingActive", reason, error_message);
+                return Some(Err(failure));
             }
         };
-        let desired = wanted.min(max_replicas).max(min_replicas);
-        let limit = match wanted.cmp(&desired) {
-            std::cmp::Ordering::Less => (
-                "TooFewReplicas",
-                "the desired replica count is less than the minimum replica count",
-            ),
-            std::cmp::Ordering::Equal => ("DesiredWithinRange", "the desired count is within the acceptable range"),
-            std::cmp::Ordering::Greater => (
-                "TooManyReplicas",
-                "the desired replica count is more than the maximum replica count",
-            ),
-        };
-        conditions::set(status, "ScalingLimited", wanted != desired, limit, now);
-        status["desiredReplicas"] = desired.into();
-        let is_zero = desired == 0 || current == 0;
-        if is_zero != is_true(&value, "ScaledToZero") {
-            // Record this before the last pod is removed. Otherwise a new leader would assume that a user scaled to
-            // zero.
-            conditions::set(
-                status,
-                "ScaledToZero",
-                is_zero,
-                (if is_zero { "ScaledToZero" } else { "NotScaledToZero" }, ""),
-                now,
-            );
-        } else if desired != current {
-            status["lastScaleTime"] = seconds(now).into();
-            return Some(vec![
-                target.scale(desired),
-                Action::Record(Report::normal(
-                    autoscaler,
-                    "SuccessfulRescale",
-                    format!("New size: {desired}; reason: {rescale_reason}"),
-                )),
-            ]);
-        }
-        Some(Vec::new())
+        Some(Ok(recommendation))
     }
+}
+
+/// Returns the reason and message of the condition `ScalingLimited`.
+fn limit_reason(wanted: usize, desired: usize) -> (&'static str, &'static str) {
+    match wanted.cmp(&desired) {
+        std::cmp::Ordering::Less => (
+            "TooFewReplicas",
+            "the desired replica count is less than the minimum replica count",
+        ),
+        std::cmp::Ordering::Equal => ("DesiredWithinRange", "the desired count is within the acceptable range"),
+        std::cmp::Ordering::Greater => (
+            "TooManyReplicas",
+            "the desired replica count is more than the maximum replica count",
+        ),
+    }
+}
+
+/// Records the `desired` replica count in `status`, and returns the actions that apply it. `was_zero` is the stored
+/// condition `ScaledToZero`.
+fn rescale(
+    autoscaler: &Object,
+    target: &Scalable,
+    desired: usize,
+    rescale_reason: &str,
+    was_zero: bool,
+    status: &mut Value,
+    now: jiff::Timestamp,
+) -> Vec<Action> {
+    let current = target.replicas;
+    status["desiredReplicas"] = desired.into();
+    let is_zero = desired == 0 || current == 0;
+    if is_zero != was_zero {
+        // Record this before the last pod is removed. Otherwise a new leader would assume that a user scaled to
+        // zero.
+        conditions::set(
+            status,
+            "ScaledToZero",
+            is_zero,
+            (if is_zero { "ScaledToZero" } else { "NotScaledToZero" }, ""),
+            now,
+        );
+    } else if desired != current {
+        status["lastScaleTime"] = seconds(now).into();
+        return vec![
+            target.scale(desired),
+            Action::Record(Report::normal(
+                autoscaler,
+                "SuccessfulRescale",
+                format!("New size: {desired}; reason: {rescale_reason}"),
+            )),
+        ];
+    }
+    Vec::new()
 }

@@ -206,6 +206,41 @@ fn discovery_failure(namespace: &Object, listing: &Listing, context: &Context<'_
 }
 
 fn status(namespace: &Object, content: &BTreeMap<GroupResource, Vec<Arc<Object>>>, context: &Context<'_>) -> Value {
+    let wanted = deletion_conditions(content, context);
+    let mut status = namespace.value()["status"].clone();
+    let mut conditions = status["conditions"].as_array().cloned().unwrap_or_default();
+    for (name, (state, reason, message)) in wanted {
+        let existing_index = conditions.iter().position(|condition| condition["type"] == name);
+        let same = existing_index.is_some_and(|index| {
+            conditions[index]["status"] == state
+                && conditions[index]["reason"] == reason
+                && conditions[index]["message"] == message
+        });
+        if same {
+            continue;
+        }
+        let old_transition_time = existing_index
+            .filter(|index| conditions[*index]["status"] == state)
+            .map(|index| conditions[index]["lastTransitionTime"].clone());
+        let condition = json!({
+            "type": name, "status": state, "reason": reason, "message": message,
+            "lastTransitionTime": old_transition_time.unwrap_or_else(|| json!(seconds(context.now))),
+        });
+        match existing_index {
+            Some(index) => conditions[index] = condition,
+            None => conditions.push(condition),
+        }
+    }
+    status["phase"] = json!("Terminating");
+    status["conditions"] = Value::Array(conditions);
+    status
+}
+
+/// Returns the type of each condition of a terminating namespace, with its status, reason and message.
+fn deletion_conditions(
+    content: &BTreeMap<GroupResource, Vec<Arc<Object>>>,
+    context: &Context<'_>,
+) -> [(&'static str, (&'static str, &'static str, String)); 5] {
     let kinds: Vec<String> = content
         .iter()
         .map(|(resource, objects)| {
@@ -233,7 +268,7 @@ fn status(namespace: &Object, content: &BTreeMap<GroupResource, Vec<Arc<Object>>
             message[index].clone(),
         )
     };
-    let wanted = [
+    [
         (
             "NamespaceDeletionDiscoveryFailure",
             condition_fields(
@@ -286,34 +321,7 @@ fn status(namespace: &Object, content: &BTreeMap<GroupResource, Vec<Arc<Object>>
                 ],
             ),
         ),
-    ];
-    let mut status = namespace.value()["status"].clone();
-    let mut conditions = status["conditions"].as_array().cloned().unwrap_or_default();
-    for (name, (state, reason, message)) in wanted {
-        let existing_index = conditions.iter().position(|condition| condition["type"] == name);
-        let same = existing_index.is_some_and(|index| {
-            conditions[index]["status"] == state
-                && conditions[index]["reason"] == reason
-                && conditions[index]["message"] == message
-        });
-        if same {
-            continue;
-        }
-        let old_transition_time = existing_index
-            .filter(|index| conditions[*index]["status"] == state)
-            .map(|index| conditions[index]["lastTransitionTime"].clone());
-        let condition = json!({
-            "type": name, "status": state, "reason": reason, "message": message,
-            "lastTransitionTime": old_transition_time.unwrap_or_else(|| json!(seconds(context.now))),
-        });
-        match existing_index {
-            Some(index) => conditions[index] = condition,
-            None => conditions.push(condition),
-        }
-    }
-    status["phase"] = json!("Terminating");
-    status["conditions"] = Value::Array(conditions);
-    status
+    ]
 }
 
 #[cfg(test)]

@@ -125,22 +125,7 @@ impl Mount {
                 )
             }
             "cache" => {
-                let target = target.unwrap_or_default();
-                let sharing = fields.parsed("sharing", |text| match text.to_ascii_lowercase().as_str() {
-                    "shared" => Some(Sharing::Shared),
-                    "private" => Some(Sharing::Private),
-                    "locked" => Some(Sharing::Locked),
-                    _ => None,
-                })?;
-                let cache = Cache {
-                    id: id.unwrap_or_else(|| target.trim_end_matches('/').to_owned()),
-                    target,
-                    writable: fields.writable()?.unwrap_or(true),
-                    sharing: sharing.unwrap_or(Sharing::Shared),
-                    from,
-                    source: source.unwrap_or_default(),
-                    access: fields.access(Access::CACHE_DEFAULT.mode)?,
-                };
+                let cache = Self::parse_cache(&fields, id, target.unwrap_or_default(), from, source)?;
                 (Self::Cache(cache), &["sharing", "uid", "gid", "mode"])
             }
             "tmpfs" => {
@@ -156,23 +141,8 @@ impl Mount {
             }
             "secret" if id.is_some() && source.is_some() => return Err(MountError::TwoIds),
             "secret" => {
-                let id = id
-                    .or(source)
-                    .or_else(|| target.as_deref().map(base_name))
-                    .ok_or(MountError::NoId)?;
-                let env = fields.parsed("env", |name| (!name.contains('=')).then(|| name.to_owned()))?;
-                let target = target.or_else(|| env.is_none().then(|| format!("/run/secrets/{}", base_name(&id))));
-                let (required, access) = (fields.required()?, fields.access(0o400)?);
-                (
-                    Self::Secret {
-                        id,
-                        target,
-                        env,
-                        required,
-                        access,
-                    },
-                    &["required", "uid", "gid", "mode"],
-                )
+                let secret = Self::parse_secret(&fields, id.or(source), target)?;
+                (secret, &["required", "uid", "gid", "mode"])
             }
             "ssh" => {
                 let id = id.unwrap_or_else(|| "default".to_owned());
@@ -203,6 +173,45 @@ impl Mount {
             }),
             None => Ok(mount),
         }
+    }
+
+    fn parse_cache(
+        fields: &Fields<'_>,
+        id: Option<String>,
+        target: String,
+        from: Option<String>,
+        source: Option<String>,
+    ) -> Result<Cache, MountError> {
+        let sharing = fields.parsed("sharing", |text| match text.to_ascii_lowercase().as_str() {
+            "shared" => Some(Sharing::Shared),
+            "private" => Some(Sharing::Private),
+            "locked" => Some(Sharing::Locked),
+            _ => None,
+        })?;
+        Ok(Cache {
+            id: id.unwrap_or_else(|| target.trim_end_matches('/').to_owned()),
+            target,
+            writable: fields.writable()?.unwrap_or(true),
+            sharing: sharing.unwrap_or(Sharing::Shared),
+            from,
+            source: source.unwrap_or_default(),
+            access: fields.access(Access::CACHE_DEFAULT.mode)?,
+        })
+    }
+
+    fn parse_secret(fields: &Fields<'_>, id: Option<String>, target: Option<String>) -> Result<Self, MountError> {
+        let id = id
+            .or_else(|| target.as_deref().map(base_name))
+            .ok_or(MountError::NoId)?;
+        let env = fields.parsed("env", |name| (!name.contains('=')).then(|| name.to_owned()))?;
+        let target = target.or_else(|| env.is_none().then(|| format!("/run/secrets/{}", base_name(&id))));
+        Ok(Self::Secret {
+            id,
+            target,
+            env,
+            required: fields.required()?,
+            access: fields.access(0o400)?,
+        })
     }
 }
 

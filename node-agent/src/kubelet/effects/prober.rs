@@ -151,37 +151,10 @@ async fn probe_periodically(target: Target, kind: ProbeKind, probe: Probe) {
         }
         let name = &target.container.name;
         crate::metrics::probes::finished(&target.pod, name, kind.name(), result_label(&outcome), began.elapsed());
-        match &outcome {
-            Outcome::Success => {}
-            Outcome::Warning(text) => {
-                target.context.events.pod(
-                    &target.pod,
-                    Some(name),
-                    true,
-                    "ProbeWarning",
-                    format!("{} probe warning: {text}", kind.name()),
-                );
-            }
-            Outcome::Failure(text) => {
-                target.context.events.pod(
-                    &target.pod,
-                    Some(name),
-                    true,
-                    "Unhealthy",
-                    format!("{} probe failed: {text}", kind.name()),
-                );
-            }
-            Outcome::Error(text) => {
-                target.context.events.pod(
-                    &target.pod,
-                    Some(name),
-                    true,
-                    "Unhealthy",
-                    format!("{} probe errored and resulted in unknown state: {text}", kind.name()),
-                );
-                // An error says nothing about the container's state, so it is not counted.
-                continue;
-            }
+        record_event(&target, kind, &outcome);
+        // An error says nothing about the container's state, so it is not counted.
+        if matches!(outcome, Outcome::Error(_)) {
+            continue;
         }
         let Some(success) = series.observe(matches!(outcome, Outcome::Success | Outcome::Warning(_))) else {
             continue;
@@ -203,6 +176,19 @@ async fn probe_periodically(target: Target, kind: ProbeKind, probe: Probe) {
             return;
         }
     }
+}
+
+/// Records a warning event for every outcome other than a success.
+fn record_event(target: &Target, kind: ProbeKind, outcome: &Outcome) {
+    let (reason, summary, text) = match outcome {
+        Outcome::Success => return,
+        Outcome::Warning(text) => ("ProbeWarning", "warning", text),
+        Outcome::Failure(text) => ("Unhealthy", "failed", text),
+        Outcome::Error(text) => ("Unhealthy", "errored and resulted in unknown state", text),
+    };
+    let message = format!("{} probe {summary}: {text}", kind.name());
+    let events = &target.context.events;
+    events.pod(&target.pod, Some(&target.container.name), true, reason, message);
 }
 
 fn result_label(outcome: &Outcome) -> &'static str {

@@ -163,20 +163,7 @@ impl PodWorker {
                 }
                 self.sync_with_runtime();
             }
-            EffectResult::Killed => {
-                self.sync_with_runtime();
-                if let EffectKey::Kill(name) = &key {
-                    self.live.condemned.remove(name);
-                    if self
-                        .record
-                        .containers
-                        .get(name)
-                        .is_some_and(ContainerRecord::is_running)
-                    {
-                        self.retry_later(key, ctx);
-                    }
-                }
-            }
+            EffectResult::Killed => self.on_killed(key, ctx),
             EffectResult::Resized(Ok(resources)) => {
                 if let EffectKey::Resize(name) = &key
                     && let Some(attempt) = self.record.containers.get_mut(name).and_then(|r| r.current.as_mut())
@@ -226,6 +213,22 @@ impl PodWorker {
             }
         }
         self.reconcile(ctx);
+    }
+
+    /// Handles the end of a kill, which is repeated later if the container still runs.
+    fn on_killed(&mut self, key: EffectKey, ctx: &mut ActorContext<Self>) {
+        self.sync_with_runtime();
+        if let EffectKey::Kill(name) = &key {
+            self.live.condemned.remove(name);
+            if self
+                .record
+                .containers
+                .get(name)
+                .is_some_and(ContainerRecord::is_running)
+            {
+                self.retry_later(key, ctx);
+            }
+        }
     }
 
     /// Records the duration of the pod's start if the last of its containers has now started.

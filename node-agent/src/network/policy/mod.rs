@@ -5,6 +5,7 @@ mod rules;
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,6 +15,8 @@ use tokio::sync::watch;
 use trierarch_api::Reason;
 use trierarch_api::node_problems::object_name;
 use trierarch_client::Reflector;
+use trierarch_client::reflector::Reflected;
+use trierarch_network::PodNetwork;
 use trierarch_network::policy::Table;
 
 use self::rules::{Cluster, PartialObject};
@@ -96,27 +99,7 @@ pub(crate) async fn enforce(context: Arc<NodeContext>, enforcement: Arc<Enforcem
             context.config.cluster_dns,
         );
         let work = task::spawn_blocking(move || {
-            let (mut table, mut over_limit) = (Table::default(), BTreeSet::new());
-            if let [pods, namespaces] = &cluster_objects[..] {
-                let by_uid: HashMap<_, _> = local_objects
-                    .values()
-                    .map(|pod| (pod.metadata.uid.as_deref(), pod))
-                    .collect();
-                let local = Vec::from_iter(network.list().iter().map(|attached| {
-                    PartialObject::from_local_pod(
-                        by_uid.get(&attached.id.split('.').next()).map(|pod| &***pod),
-                        attached.ip,
-                    )
-                }));
-                (table, over_limit) = rules::table(&Cluster {
-                    policies: &policies,
-                    namespaces,
-                    pods,
-                    local: &local,
-                    dns,
-                    node_sources: network.source_addresses(),
-                });
-            }
+            let (table, over_limit) = node_table(&policies, &cluster_objects, &local_objects, &network, dns);
             table.load(loaded.as_ref()).map(|()| (table, over_limit))
         });
         let outcome = work.await.map_or_else(
@@ -125,18 +108,7 @@ pub(crate) async fn enforce(context: Arc<NodeContext>, enforcement: Arc<Enforcem
         );
         context.problems.record(Problem::PolicyRulesFailed, &outcome);
         loaded = outcome.ok().map(|(table, over_limit)| {
-            for namespace in over_limit.difference(&reported) {
-                tracing::error!(
-                    namespace,
-                    "Ignored peers of network policies because they select too many pods"
-                );
-            }
-            let namespaces = over_limit
-                .iter()
-                .map(|namespace| object_name("namespaces", "", namespace));
-            context
-                .problems
-                .set(Problem::PolicyPeersIgnored, problems::list(namespaces));
+            report_ignored_peers(&context, &over_limit, &reported);
             reported = over_limit;
             table
         });
@@ -151,6 +123,54 @@ pub(crate) async fn enforce(context: Arc<NodeContext>, enforcement: Arc<Enforcem
             tokio::time::sleep(RETRY_DELAY).await;
         }
     }
+}
+
+/// Returns the node's rules, and the namespaces whose policies select too many pods. `cluster_objects` holds the
+/// cluster's pods and namespaces, or nothing while there are no policies.
+fn node_table(
+    policies: &Reflected<Value>,
+    cluster_objects: &[Arc<Reflected<PartialObject>>],
+    local_objects: &Reflected<Pod>,
+    network: &PodNetwork,
+    dns: Ipv4Addr,
+) -> (Table, BTreeSet<String>) {
+    let [pods, namespaces] = cluster_objects else {
+        return Default::default();
+    };
+    let by_uid: HashMap<_, _> = local_objects
+        .values()
+        .map(|pod| (pod.metadata.uid.as_deref(), pod))
+        .collect();
+    let local = Vec::from_iter(network.list().iter().map(|attached| {
+        PartialObject::from_local_pod(
+            by_uid.get(&attached.id.split('.').next()).map(|pod| &***pod),
+            attached.ip,
+        )
+    }));
+    rules::table(&Cluster {
+        policies,
+        namespaces,
+        pods,
+        local: &local,
+        dns,
+        node_sources: network.source_addresses(),
+    })
+}
+
+/// Reports the namespaces in `over_limit` as a problem of the node, and logs those that were not `reported` before.
+fn report_ignored_peers(context: &NodeContext, over_limit: &BTreeSet<String>, reported: &BTreeSet<String>) {
+    for namespace in over_limit.difference(reported) {
+        tracing::error!(
+            namespace,
+            "Ignored peers of network policies because they select too many pods"
+        );
+    }
+    let namespaces = over_limit
+        .iter()
+        .map(|namespace| object_name("namespaces", "", namespace));
+    context
+        .problems
+        .set(Problem::PolicyPeersIgnored, problems::list(namespaces));
 }
 
 /// Returns only if the masters run a version that does not serve NetworkPolicies.

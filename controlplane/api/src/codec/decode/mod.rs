@@ -597,25 +597,8 @@ impl<'s> Decoder<'s> {
                 return;
             }
             (Type::Duration, _) => return,
-            (Type::List(item), Value::Array(items)) => {
-                for (index, entry) in items.iter_mut().enumerate() {
-                    let end = self.path.len();
-                    self.path.extend(["[", itoa::Buffer::new().format(index), "]"]);
-                    self.decode_element(item, entry);
-                    self.path.truncate(end);
-                }
-                return;
-            }
-            (Type::Map(inner), Value::Object(map)) => {
-                for (key, entry) in map.iter_mut() {
-                    let end = self.path.len();
-                    self.path.push('.');
-                    self.path.push_str(key);
-                    self.decode_element(inner, entry);
-                    self.path.truncate(end);
-                }
-                return;
-            }
+            (Type::List(item), Value::Array(items)) => return self.decode_list(item, items),
+            (Type::Map(inner), Value::Object(map)) => return self.decode_map(inner, map),
             (Type::Struct(reference), Value::Object(_)) => {
                 self.decode_object(reference.schema(), value);
                 return;
@@ -624,6 +607,25 @@ impl<'s> Decoder<'s> {
             (_, other) => json_type(other),
         };
         self.report_type_mismatch(found_type, kind);
+    }
+
+    fn decode_list(&mut self, item: &'s Type, items: &mut [Value]) {
+        for (index, entry) in items.iter_mut().enumerate() {
+            let end = self.path.len();
+            self.path.extend(["[", itoa::Buffer::new().format(index), "]"]);
+            self.decode_element(item, entry);
+            self.path.truncate(end);
+        }
+    }
+
+    fn decode_map(&mut self, inner: &'s Type, map: &mut Map<String, Value>) {
+        for (key, entry) in map.iter_mut() {
+            let end = self.path.len();
+            self.path.push('.');
+            self.path.push_str(key);
+            self.decode_element(inner, entry);
+            self.path.truncate(end);
+        }
     }
 
     /// Decodes a list item or map value. Null becomes the zero value.

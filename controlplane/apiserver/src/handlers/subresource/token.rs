@@ -63,16 +63,7 @@ pub(crate) async fn request(authorized: &AuthorizedRequest<'_>) -> Result<ApiRes
     let account = snapshot
         .get(&ACCOUNTS, namespace, name)
         .ok_or_else(|| ApiError::not_found(&ACCOUNTS, name))?;
-    let body_name = token_request["metadata"]["name"].as_str().unwrap_or_default();
-    if !body_name.is_empty() && body_name != name {
-        let mut problems = Problems::default();
-        problems.invalid(
-            &Path::new("metadata").child("name"),
-            body_name,
-            "must match the service account name if specified",
-        );
-        return Err(ApiError::invalid(&token_request_kind(), name, &problems));
-    }
+    check_name(&token_request, name)?;
     check_expiration(seconds)?;
     let seconds_max = authorized.server.settings.token_seconds_max.max(SECONDS_MIN);
     let shortened_warning = (seconds > seconds_max)
@@ -123,12 +114,7 @@ pub(crate) async fn request(authorized: &AuthorizedRequest<'_>) -> Result<ApiRes
     };
     let token = authorized.server.tokens.sign(&claims).map_err(ApiError::internal)?;
     let expires = jiff::Timestamp::from_second(now + seconds).unwrap_or(jiff::Timestamp::MAX);
-    token_request["kind"] = json!("TokenRequest");
-    token_request["apiVersion"] = json!("authentication.k8s.io/v1");
-    let created = crate::clock::now_seconds().to_string();
-    token_request["metadata"] =
-        json!({ "name": name, "namespace": namespace, "uid": account.uid.0, "creationTimestamp": created });
-    token_request["metadata"]["managedFields"] = managed_fields(&authorized.ctx()?, &spec);
+    set_type_and_metadata(authorized, &mut token_request, &account.uid.0, &spec)?;
     if !token_request["spec"].is_object() {
         token_request["spec"] = json!({});
     }
@@ -141,6 +127,39 @@ pub(crate) async fn request(authorized: &AuthorizedRequest<'_>) -> Result<ApiRes
         Some(warning) => response.header("warning", format!("299 - \"{warning}\"")),
         None => response,
     })
+}
+
+/// Checks that a name in the request's body is that of the service account.
+fn check_name(token_request: &Value, name: &str) -> Result<(), ApiError> {
+    let body_name = token_request["metadata"]["name"].as_str().unwrap_or_default();
+    if !body_name.is_empty() && body_name != name {
+        let mut problems = Problems::default();
+        problems.invalid(
+            &Path::new("metadata").child("name"),
+            body_name,
+            "must match the service account name if specified",
+        );
+        return Err(ApiError::invalid(&token_request_kind(), name, &problems));
+    }
+    Ok(())
+}
+
+/// Sets the type and the metadata of the response. `uid` is that of the service account, and `spec` is the one that the
+/// client sent.
+fn set_type_and_metadata(
+    authorized: &AuthorizedRequest<'_>,
+    token_request: &mut Value,
+    uid: &str,
+    spec: &Value,
+) -> Result<(), ApiError> {
+    let (namespace, name) = (&authorized.info.namespace, &authorized.info.name);
+    token_request["kind"] = json!("TokenRequest");
+    token_request["apiVersion"] = json!("authentication.k8s.io/v1");
+    let created = crate::clock::now_seconds().to_string();
+    token_request["metadata"] =
+        json!({ "name": name, "namespace": namespace, "uid": uid, "creationTimestamp": created });
+    token_request["metadata"]["managedFields"] = managed_fields(&authorized.ctx()?, spec);
+    Ok(())
 }
 
 /// Returns the `managedFields` of a TokenRequest with this `spec`. The lifetime has a default, so it is always owned.

@@ -1,6 +1,6 @@
 //! Executes COPY, ADD and WORKDIR.
 
-use serde_json::json;
+use serde_json::{Value, json};
 use trierarch_runtime::spec::RootfsSpec;
 
 use super::error::StepError;
@@ -8,7 +8,7 @@ use super::fetch::Remote;
 use super::{Build, Step, chain_key};
 use crate::build::chmod::Chmod;
 use crate::build::copy::{Destination, Placement};
-use crate::build::expand::{expand, expand_unquoted};
+use crate::build::expand::{ExpandError, expand, expand_unquoted};
 use crate::build::ignore::Ignore;
 use crate::build::instruction::{Copy, Heredoc};
 use crate::build::overlay::{Namespace, Workspace, in_mount_namespace};
@@ -50,22 +50,12 @@ impl Build<'_> {
             expand_flag(&copy.checksum)?,
         );
         let excluded: Vec<String> = copy.exclude.iter().map(expand_word).collect::<Result<_, _>>()?;
-        let inline = copy.inline.iter().map(|Heredoc { name, body, literal }| {
-            Ok((
-                name.clone(),
-                if *literal {
-                    body.clone()
-                } else {
-                    expand_unquoted(body, '\\', &lookup)?
-                },
-            ))
-        });
         let mut placement = Placement {
             destination: state.absolute(&expand_word(&copy.destination)?),
             owner: chown.as_deref().and_then(numeric_owner),
             keep_owners: copy.from.is_some(),
             chmod: chmod.as_deref().map(Chmod::parse).transpose()?,
-            inline: inline.collect::<Result<_, StepError>>()?,
+            inline: expand_heredocs(copy, &lookup)?,
         };
         let from = copy
             .from
@@ -78,39 +68,7 @@ impl Build<'_> {
             ignore: &self.inputs.ignore,
             exclude: &exclude,
         };
-        let find = |finder: Finder<'_>, pattern: &str| {
-            let mut found = if copy.parents {
-                finder.with_parents(pattern)
-            } else {
-                finder.matching(pattern)
-            }?;
-            found
-                .iter_mut()
-                .for_each(|source| source.unpack = copy.unpack.unwrap_or(copy.add));
-            Ok::<_, StepError>(found)
-        };
-        if checksum.is_some() && copy.sources.len() != 1 {
-            return Err(StepError::ChecksumSource);
-        }
-        let (mut inputs, mut identities) = (Vec::new(), Vec::new());
-        for raw_source in &copy.sources {
-            let text = expand_word(raw_source)?;
-            let (identity, input) = match Address::parse(&text)? {
-                Some(_) if !copy.add => return Err(StepError::RemoteCopy),
-                Some(address) => {
-                    let remote = self.resolve_remote(address, checksum.clone(), copy.keep_git_dir)?;
-                    (remote.identity.clone(), Input::Remote(Box::new(remote)))
-                }
-                None if checksum.is_some() => return Err(StepError::ChecksumSource),
-                None if from.is_some() => (json!(text), Input::Image(text)),
-                None => {
-                    let found = find(context, &text)?;
-                    (json!(digest_of(&found)?), Input::Context(found))
-                }
-            };
-            identities.push(identity);
-            inputs.push(input);
-        }
+        let (mut inputs, identities) = self.resolve_sources(copy, context, checksum, from.is_some(), &expand_word)?;
         // As in BuildKit, `--link` has no effect together with `--chmod`.
         let lower_layers: &[Layer] = if copy.link && chmod.is_none() {
             &[]
@@ -150,7 +108,7 @@ impl Build<'_> {
                 for input in &mut inputs {
                     match input {
                         Input::Context(found) => sources.append(found),
-                        Input::Image(pattern) => sources.extend(find(image, pattern)?),
+                        Input::Image(pattern) => sources.extend(find(copy, image, pattern)?),
                         Input::Remote(remote) => {
                             sources.push(self.fetch(remote, &excluded, copy.unpack.unwrap_or(false))?)
                         }
@@ -167,6 +125,70 @@ impl Build<'_> {
         Ok(())
     }
 
+    /// Resolves the source arguments. Returns the inputs, and what identifies each of them in the cache key.
+    fn resolve_sources(
+        &self,
+        copy: &Copy,
+        context: Finder<'_>,
+        checksum: Option<String>,
+        is_from_image: bool,
+        expand_word: &dyn Fn(&String) -> Result<String, ExpandError>,
+    ) -> Result<(Vec<Input>, Vec<Value>), StepError> {
+        if checksum.is_some() && copy.sources.len() != 1 {
+            return Err(StepError::ChecksumSource);
+        }
+        let (mut inputs, mut identities) = (Vec::new(), Vec::new());
+        for raw_source in &copy.sources {
+            let text = expand_word(raw_source)?;
+            let (identity, input) = match Address::parse(&text)? {
+                Some(_) if !copy.add => return Err(StepError::RemoteCopy),
+                Some(address) => {
+                    let remote = self.resolve_remote(address, checksum.clone(), copy.keep_git_dir)?;
+                    (remote.identity.clone(), Input::Remote(Box::new(remote)))
+                }
+                None if checksum.is_some() => return Err(StepError::ChecksumSource),
+                None if is_from_image => (json!(text), Input::Image(text)),
+                None => {
+                    let found = find(copy, context, &text)?;
+                    (json!(digest_of(&found)?), Input::Context(found))
+                }
+            };
+            identities.push(identity);
+            inputs.push(input);
+        }
+        Ok((inputs, identities))
+    }
+
+    /// Returns the name and the content of each here-document.
+    fn expand_heredocs(
+        copy: &Copy,
+        lookup: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Vec<(String, String)>, StepError> {
+        let inline = copy.inline.iter().map(|Heredoc { name, body, literal }| {
+            Ok((
+                name.clone(),
+                if *literal {
+                    body.clone()
+                } else {
+                    expand_unquoted(body, '\\', lookup)?
+                },
+            ))
+        });
+        inline.collect()
+    }
+
+    /// Returns the files that match a source argument.
+    fn find(copy: &Copy, finder: Finder<'_>, pattern: &str) -> Result<Vec<Source>, StepError> {
+        let mut found = if copy.parents {
+            finder.with_parents(pattern)
+        } else {
+            finder.matching(pattern)
+        }?;
+        found
+            .iter_mut()
+            .for_each(|source| source.unpack = copy.unpack.unwrap_or(copy.add));
+        Ok(found)
+    }
     /// Executes WORKDIR. Missing directories are created and owned by the current USER.
     pub(super) fn workdir(&self, path: &str, step: Step<'_>, state: &mut State) -> Result<(), StepError> {
         state.set_workdir(&expand(path, self.inputs.escape, &|key| state.lookup(key))?);
