@@ -115,8 +115,16 @@ async fn time_create(client: &Client, name: &str) -> Duration {
 async fn experiments_take_effect_and_expire() {
     let dir = tempfile::tempdir().unwrap();
     let group = Group::start(dir.path()).await;
+    invalid_experiments_are_refused(&group);
+    a_reader_cannot_start_experiments(&group).await;
+    a_paused_leader_is_replaced(&group).await;
+    a_partition_can_be_one_way(&group).await;
+    slow_disks_delay_writes(&group).await;
+    changed_timers_apply_and_revert(&group).await;
+}
 
-    // Experiments need `--experiments`, and each invalid field is reported separately.
+/// Experiments need `--experiments`, and each invalid field is reported separately.
+fn invalid_experiments_are_refused(group: &Group) {
     let refused = group.raft_fails("fault add pause --master 3 --for 1s");
     assert!(
         refused.contains("experiments are off on this master: start it with --experiments"),
@@ -138,8 +146,9 @@ async fn experiments_take_effect_and_expire() {
     );
     let refused = group.raft_fails("fault clear 77 --master 1");
     assert!(refused.contains("faults \"77\" not found"), "{refused}");
+}
 
-    // A user with read access cannot start experiments.
+async fn a_reader_cannot_start_experiments(group: &Group) {
     let viewer = group
         .operator
         .bundle
@@ -180,8 +189,10 @@ async fn experiments_take_effect_and_expire() {
             "{refused}"
         );
     }
+}
 
-    // A paused leader is replaced, its admin endpoint still responds, and it resumes automatically.
+/// A paused leader is replaced, its admin endpoint still responds, and it resumes automatically.
+async fn a_paused_leader_is_replaced(group: &Group) {
     group.make_leader(1).await;
     let mut events = group
         .operator
@@ -239,8 +250,10 @@ async fn experiments_take_effect_and_expire() {
             .any(|line| line.contains("An experiment began") && line.contains("admin")),
         "{log}"
     );
+}
 
-    // One-way partition: member 2 receives nothing from member 1, but member 1 still receives from member 2.
+/// Member 2 receives nothing from member 1, but member 1 still receives from member 2.
+async fn a_partition_can_be_one_way(group: &Group) {
     group.make_leader(1).await;
     group.raft("fault add drop --master 1 --peer 2 --direction out --for 4s");
     eventually("member 2 to miss heartbeats", async || {
@@ -255,8 +268,10 @@ async fn experiments_take_effect_and_expire() {
         (group.status(2).await["heard_ms"].as_u64()? < 500).then_some(())
     })
     .await;
+}
 
-    // Slow disks: every quorum of two includes a slow member.
+/// Every quorum of two includes a slow member.
+async fn slow_disks_delay_writes(group: &Group) {
     let (first, third) = (group.client(1), group.client(3));
     group.raft("fault add slow-sync --master 1 --master 2 --delay 400ms --for 1m");
     let slow = time_create(&third, "slow").await;
@@ -271,8 +286,9 @@ async fn experiments_take_effect_and_expire() {
         "{refused}"
     );
     until_readable(&first, &format!("{CONFIG_MAPS}/slow")).await;
+}
 
-    // Changed timers apply and then revert.
+async fn changed_timers_apply_and_revert(group: &Group) {
     let output = group.raft("timers --master 2 --heartbeat 200ms --election-min 600ms --election-max 1200ms --for 3s");
     assert!(output.contains("200ms") && output.contains("1.2s"), "{output}");
     let fault_list = || serde_json::from_str::<Value>(&group.raft("timers --master 2 -o json")).unwrap();

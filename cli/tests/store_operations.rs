@@ -6,10 +6,13 @@ mod auditing;
 mod envtest;
 mod support;
 
+use std::path::Path;
+
 use futures::StreamExt as _;
 use serde_json::{Value, json};
 use support::operator::{Operator, fails, succeeds, until_readable, until_voters};
 use support::{Master, eventually};
+use trierarch_client::Client;
 use trierarch_controlplane::identity::{LeafRequest, pki};
 
 fn config_map(name: &str) -> Value {
@@ -45,8 +48,87 @@ async fn a_cluster_is_backed_up_lost_and_restored() {
     assert_eq!(until_voters(&client, 3).await, [1, 2, 3]);
     let kept: Value = client.create(CONFIG_MAPS, &config_map("kept")).await.unwrap();
 
-    // Check the output of each command.
-    let output = succeeds(&operator.raft(&second, &["status"]));
+    commands_report_their_results(&operator, &second);
+    a_reader_cannot_back_up_or_operate(&operator, &first, &client).await;
+    let listed = rotate_the_keys_of_a_secret(&operator, &second, &third, &client).await;
+
+    let file = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    take_and_verify_a_backup(&operator, &first, &file);
+    let _later: Value = client.create(CONFIG_MAPS, &config_map("later")).await.unwrap();
+
+    // A removal that would break the quorum is rejected. The dead master is removed, and a new one joins.
+    let (third_dir, _) = third.kill();
+    let refused = fails(&operator.raft(&first, &["remove", "2"]));
+    assert!(
+        refused.contains("only 1 of 2 voters would be reachable, 2 are needed"),
+        "{refused}"
+    );
+    succeeds(&operator.raft(&first, &["remove", "3"]));
+    let fourth = Master::start(dir.path(), "m4", &join);
+    assert_eq!(until_voters(&client, 3).await, [1, 2, 4]);
+
+    let wiped = a_wiped_master_does_not_start(second, &join).await;
+
+    // Two of three masters are permanently lost. The survivor continues with all data.
+    let (_, first_ports) = first.kill();
+    let (fourth_dir, fourth_ports) = fourth.kill();
+    recover_after_confirmation(&operator, &wiped, &fourth_dir);
+    let survivor = Master::start_at(&fourth_dir, fourth_ports, &[]);
+    let client = survivor.client(&operator.bundle);
+    for name in ["kept", "later"] {
+        until_readable(&client, &format!("{CONFIG_MAPS}/{name}")).await;
+    }
+    assert_eq!(until_voters(&client, 1).await, [4]);
+    let created: Value = eventually("it takes writes", async || {
+        client.create(CONFIG_MAPS, &config_map("recovered")).await.ok()
+    })
+    .await;
+    assert!(version(&created) > 1_000_000_000, "{created}");
+    assert_eq!(until_readable(&client, SECRETS).await["items"], listed["items"]);
+    // New masters can join the survivor.
+    let url = survivor.url();
+    let fifth = Master::start(dir.path(), "m5", &["--join", &url, "--token-file", token_file]);
+    assert_eq!(until_voters(&client, 2).await, [4, 5]);
+    drop((survivor, fifth));
+
+    // All masters are lost. Restore a new cluster from the backup.
+    let restored = dir.path().join("restored");
+    restore_after_refusals(&operator, &wiped, &file, token_file, &third_dir, &restored);
+    let master = Master::start_at(&restored, first_ports, &[]);
+    // The old admin certificate is still valid.
+    let client = master.client(&operator.bundle);
+    let restored_object = until_readable(&client, &format!("{CONFIG_MAPS}/kept")).await;
+    assert_eq!(
+        (restored_object["metadata"]["uid"].clone(), version(&restored_object)),
+        (kept["metadata"]["uid"].clone(), version(&kept))
+    );
+    assert!(
+        client
+            .get::<Value>(&format!("{CONFIG_MAPS}/later"))
+            .await
+            .is_err_and(|error| error.is_not_found())
+    );
+    let created: Value = eventually("it takes writes", async || {
+        client.create(CONFIG_MAPS, &config_map("restored")).await.ok()
+    })
+    .await;
+    assert!(version(&created) > 1_000_000_000, "{created}");
+    let url = master.url();
+    let sixth = Master::start(dir.path(), "m6", &["--join", &url, "--token-file", token_file]);
+    assert_eq!(until_voters(&client, 2).await.len(), 2);
+    drop(sixth);
+}
+
+fn version(object: &Value) -> u64 {
+    object["metadata"]["resourceVersion"]
+        .as_str()
+        .unwrap()
+        .parse::<u64>()
+        .unwrap()
+}
+
+fn commands_report_their_results(operator: &Operator, second: &Master) {
+    let output = succeeds(&operator.raft(second, &["status"]));
     assert_eq!(
         output
             .lines()
@@ -55,7 +137,7 @@ async fn a_cluster_is_backed_up_lost_and_restored() {
         3,
         "{output}"
     );
-    let output = succeeds(&operator.raft(&second, &["events", "--master", "2"]));
+    let output = succeeds(&operator.raft(second, &["events", "--master", "2"]));
     assert!(
         output.contains("voters {1, 2, 3}") && output.contains("committed"),
         "{output}"
@@ -64,14 +146,15 @@ async fn a_cluster_is_backed_up_lost_and_restored() {
         "Leadership was transferred to member 2.",
         "Member 2 is already the leader.",
     ] {
-        let output = succeeds(&operator.raft(&second, &["transfer", "2"]));
+        let output = succeeds(&operator.raft(second, &["transfer", "2"]));
         assert!(output.contains(expected), "{output}");
     }
-    let refused = fails(&operator.raft(&second, &["campaign", "2"]));
+    let refused = fails(&operator.raft(second, &["campaign", "2"]));
     assert!(refused.contains("this member is already the leader"), "{refused}");
-    succeeds(&operator.raft(&second, &["step-down"]));
+    succeeds(&operator.raft(second, &["step-down"]));
+}
 
-    // A user with read access cannot take backups or run operations.
+async fn a_reader_cannot_back_up_or_operate(operator: &Operator, first: &Master, client: &Client) {
     let viewer = operator
         .bundle
         .cluster
@@ -104,11 +187,13 @@ async fn a_cluster_is_backed_up_lost_and_restored() {
         let refused = viewer.request(request).await.err().unwrap().to_string();
         assert!(refused.contains(&format!("cannot {verb} path \"{path}\"")), "{refused}");
     }
+}
 
-    // Rotate the keys of a Secret, which is then listed and watched through another master.
+/// Creates a Secret and rotates its keys. Returns the list of Secrets, which is read through another master.
+async fn rotate_the_keys_of_a_secret(operator: &Operator, second: &Master, third: &Master, client: &Client) -> Value {
     let secret = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "kept"}, "data": {"k": "dg=="}});
     let created: Value = client.create(SECRETS, &secret).await.unwrap();
-    let output = succeeds(&operator.program(&second, "encryption", &["rotate"]).output().unwrap());
+    let output = succeeds(&operator.program(second, "encryption", &["rotate"]).output().unwrap());
     assert!(
         output.contains("Encryption is on, with key generation 2.") && output.contains("earlier versions"),
         "{output}"
@@ -122,45 +207,37 @@ async fn a_cluster_is_backed_up_lost_and_restored() {
         serde_json::from_slice::<Value>(&event).unwrap()["object"],
         listed["items"][0]
     );
+    listed
+}
 
-    // Take a backup from a chosen member, and check that a corrupt file is rejected.
-    let file = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
-    let saved = succeeds(&operator.raft(&first, &["backup", &file("save"), "--from", "3"]));
+/// Saves a backup from a chosen member as `save`, and checks that its corrupt copy `damaged` is rejected.
+fn take_and_verify_a_backup(operator: &Operator, first: &Master, file: &dyn Fn(&str) -> String) {
+    let saved = succeeds(&operator.raft(first, &["backup", &file("save"), "--from", "3"]));
     assert!(
         saved.contains("checksum OK")
             && saved.contains("from member 3")
             && saved.contains("Keep the server join token"),
         "{saved}"
     );
-    let refused = fails(&operator.raft(&first, &["backup", &file("save")]));
+    let refused = fails(&operator.raft(first, &["backup", &file("save")]));
     assert!(refused.contains("already exists"), "{refused}");
-    succeeds(&operator.raft(&first, &["backup", "verify", &file("save")]));
+    succeeds(&operator.raft(first, &["backup", "verify", &file("save")]));
     let without_token = ["restore", &file("save"), "--data-dir", &file("new"), "--new-identity"];
-    let output = succeeds(&operator.raft(&first, &without_token));
+    let output = succeeds(&operator.raft(first, &without_token));
     assert!(output.contains("\n  secrets default/kept\n"), "{output}");
     let mut damaged = std::fs::read(file("save")).unwrap();
     let middle = damaged.len() / 2;
     damaged[middle] ^= 1;
     std::fs::write(file("damaged"), damaged).unwrap();
-    let refused = fails(&operator.raft(&first, &["backup", "verify", &file("damaged")]));
+    let refused = fails(&operator.raft(first, &["backup", "verify", &file("damaged")]));
     assert!(refused.contains("is damaged"), "{refused}");
-    let _later: Value = client.create(CONFIG_MAPS, &config_map("later")).await.unwrap();
+}
 
-    // A removal that would break the quorum is rejected. The dead master is removed, and a new one joins.
-    let (third_dir, _) = third.kill();
-    let refused = fails(&operator.raft(&first, &["remove", "2"]));
-    assert!(
-        refused.contains("only 1 of 2 voters would be reachable, 2 are needed"),
-        "{refused}"
-    );
-    succeeds(&operator.raft(&first, &["remove", "3"]));
-    let fourth = Master::start(dir.path(), "m4", &join);
-    assert_eq!(until_voters(&client, 3).await, [1, 2, 4]);
-
-    // A master whose log was wiped does not start with its old member ID.
+/// Checks that a master whose log was wiped does not start with its old member ID, and returns that master.
+async fn a_wiped_master_does_not_start(second: Master, join: &[&str]) -> Master {
     let (second_dir, second_ports) = second.kill();
     std::fs::remove_dir_all(second_dir.join("store")).unwrap();
-    let mut wiped = Master::start_at(&second_dir, second_ports, &join);
+    let mut wiped = Master::start_at(&second_dir, second_ports, join);
     let exit_status = eventually("the wiped master to exit", async || wiped.child.try_wait().unwrap()).await;
     assert!(!exit_status.success());
     let log = std::fs::read_to_string(second_dir.join("log")).unwrap();
@@ -168,55 +245,39 @@ async fn a_cluster_is_backed_up_lost_and_restored() {
         log.contains("member 2 has joined its cluster before, but its log is missing"),
         "{log}"
     );
+    wiped
+}
 
-    // Two of three masters are permanently lost. The survivor continues with all data.
-    let (_, first_ports) = first.kill();
-    let (fourth_dir, fourth_ports) = fourth.kill();
-    let unconfirmed = operator.raft(&wiped, &["recover", "--data-dir", fourth_dir.to_str().unwrap()]);
+fn recover_after_confirmation(operator: &Operator, wiped: &Master, survivor_dir: &Path) {
+    let unconfirmed = operator.raft(wiped, &["recover", "--data-dir", survivor_dir.to_str().unwrap()]);
     let prompt = fails(&unconfirmed);
     assert!(
         prompt.contains("will continue as the only member") && prompt.contains("pass --yes"),
         "{prompt}"
     );
     let recovery_output = succeeds(&operator.raft(
-        &wiped,
-        &["recover", "--data-dir", fourth_dir.to_str().unwrap(), "--yes"],
+        wiped,
+        &["recover", "--data-dir", survivor_dir.to_str().unwrap(), "--yes"],
     ));
     assert!(
         recovery_output.contains("removes    member 1 (127.0.0.1:")
             && recovery_output.contains("is now the only member of its cluster"),
         "{recovery_output}"
     );
-    let survivor = Master::start_at(&fourth_dir, fourth_ports, &[]);
-    let client = survivor.client(&operator.bundle);
-    for name in ["kept", "later"] {
-        until_readable(&client, &format!("{CONFIG_MAPS}/{name}")).await;
-    }
-    assert_eq!(until_voters(&client, 1).await, [4]);
-    let created: Value = eventually("it takes writes", async || {
-        client.create(CONFIG_MAPS, &config_map("recovered")).await.ok()
-    })
-    .await;
-    let version = |object: &Value| {
-        object["metadata"]["resourceVersion"]
-            .as_str()
-            .unwrap()
-            .parse::<u64>()
-            .unwrap()
-    };
-    assert!(version(&created) > 1_000_000_000, "{created}");
-    assert_eq!(until_readable(&client, SECRETS).await["items"], listed["items"]);
-    // New masters can join the survivor.
-    let url = survivor.url();
-    let fifth = Master::start(dir.path(), "m5", &["--join", &url, "--token-file", token_file]);
-    assert_eq!(until_voters(&client, 2).await, [4, 5]);
-    drop((survivor, fifth));
+}
 
-    // All masters are lost. Restore a new cluster from the backup.
-    let restored = dir.path().join("restored");
+/// Restores the backup into `restored`, after attempts with a corrupt file, without the token and into `used_dir`.
+fn restore_after_refusals(
+    operator: &Operator,
+    wiped: &Master,
+    file: &dyn Fn(&str) -> String,
+    token_file: &str,
+    used_dir: &Path,
+    restored: &Path,
+) {
     let target = restored.to_str().unwrap();
     let refused = fails(&operator.raft(
-        &wiped,
+        wiped,
         &[
             "restore",
             &file("damaged"),
@@ -227,22 +288,22 @@ async fn a_cluster_is_backed_up_lost_and_restored() {
         ],
     ));
     assert!(refused.contains("is damaged"), "{refused}");
-    let refused = fails(&operator.raft(&wiped, &["restore", &file("save"), "--data-dir", target]));
+    let refused = fails(&operator.raft(wiped, &["restore", &file("save"), "--data-dir", target]));
     assert!(refused.contains("pass --token-file"), "{refused}");
     let refused = fails(&operator.raft(
-        &wiped,
+        wiped,
         &[
             "restore",
             &file("save"),
             "--data-dir",
-            third_dir.to_str().unwrap(),
+            used_dir.to_str().unwrap(),
             "--token-file",
             token_file,
         ],
     ));
     assert!(refused.contains("already contains a master's data"), "{refused}");
     succeeds(&operator.raft(
-        &wiped,
+        wiped,
         &[
             "restore",
             &file("save"),
@@ -252,27 +313,4 @@ async fn a_cluster_is_backed_up_lost_and_restored() {
             token_file,
         ],
     ));
-    let master = Master::start_at(&restored, first_ports, &[]);
-    // The old admin certificate is still valid.
-    let client = master.client(&operator.bundle);
-    let restored_object = until_readable(&client, &format!("{CONFIG_MAPS}/kept")).await;
-    assert_eq!(
-        (restored_object["metadata"]["uid"].clone(), version(&restored_object)),
-        (kept["metadata"]["uid"].clone(), version(&kept))
-    );
-    assert!(
-        client
-            .get::<Value>(&format!("{CONFIG_MAPS}/later"))
-            .await
-            .is_err_and(|error| error.is_not_found())
-    );
-    let created: Value = eventually("it takes writes", async || {
-        client.create(CONFIG_MAPS, &config_map("restored")).await.ok()
-    })
-    .await;
-    assert!(version(&created) > 1_000_000_000, "{created}");
-    let url = master.url();
-    let sixth = Master::start(dir.path(), "m6", &["--join", &url, "--token-file", token_file]);
-    assert_eq!(until_voters(&client, 2).await.len(), 2);
-    drop(sixth);
 }

@@ -172,20 +172,7 @@ async fn objects_are_created_updated_listed_watched_and_deleted() {
         "{rest}"
     );
 
-    // A document is cached permanently only under the URL that the index lists.
-    let (_, index) = client.get("/openapi/v3").await;
-    let address = index["paths"]["apis/coordination.k8s.io/v1"]["serverRelativeURL"]
-        .as_str()
-        .expect("an address");
-    let (cacheable, other) = (
-        client.raw("GET", address, &[], "").await,
-        client.raw("GET", &format!("{address}0"), &[], "").await,
-    );
-    assert!(
-        cacheable.headers()["cache-control"] == "public, immutable"
-            && cacheable.headers()["expires"].as_bytes().ends_with(b" GMT")
-    );
-    assert!(other.headers()["cache-control"] == "no-cache, private" && !other.headers().contains_key("expires"));
+    documents_are_cached_by_url(&client).await;
 
     // Selectors.
     let (_, selected) = client.get(&format!("{MAPS}?labelSelector=a%3D2")).await;
@@ -203,7 +190,28 @@ async fn objects_are_created_updated_listed_watched_and_deleted() {
         (Some("DELETED"), Some("zzz"))
     );
 
-    // Finalizers delay removal.
+    finalizers_delay_removal(&client).await;
+    server.stop().await;
+}
+
+/// A document is cached permanently only under the URL that the index lists.
+async fn documents_are_cached_by_url(client: &Caller) {
+    let (_, index) = client.get("/openapi/v3").await;
+    let address = index["paths"]["apis/coordination.k8s.io/v1"]["serverRelativeURL"]
+        .as_str()
+        .expect("an address");
+    let (cacheable, other) = (
+        client.raw("GET", address, &[], "").await,
+        client.raw("GET", &format!("{address}0"), &[], "").await,
+    );
+    assert!(
+        cacheable.headers()["cache-control"] == "public, immutable"
+            && cacheable.headers()["expires"].as_bytes().ends_with(b" GMT")
+    );
+    assert!(other.headers()["cache-control"] == "no-cache, private" && !other.headers().contains_key("expires"));
+}
+
+async fn finalizers_delay_removal(client: &Caller) {
     let held = json!({"metadata": {"name": "held", "finalizers": ["example.com/x"]}});
     client.post(MAPS, held).await;
     let (code, pending) = client
@@ -220,7 +228,6 @@ async fn objects_are_created_updated_listed_watched_and_deleted() {
         )
         .await;
     assert_eq!(client.get(&format!("{MAPS}/held")).await.0, 404);
-    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -243,6 +243,17 @@ END
         "drain n1 n2 --dry-run=server --timeout=1s",
         "would violate the pod's disruption budget",
     )?;
+    no_request_fails_during_changes(scenario)?;
+    scenario.run("delete ingress site")?;
+    eventually("no node-ingress runs", || {
+        scenario
+            .signal("n1", "node-ingress", Signal::SIGCONT)
+            .map(|()| String::new())
+    })
+}
+
+/// Sends requests to the site while its agent is killed and its Deployment is restarted, scaled and drained.
+fn no_request_fails_during_changes(scenario: &Scenario<'_>) -> Result<()> {
     let is_done = AtomicBool::new(false);
     let send_requests = || {
         let rounds = (0..2000).take_while(|_| !is_done.load(Ordering::Relaxed));
@@ -276,11 +287,5 @@ END
             client.join().map_err(|_panic| anyhow!("the client panicked"))??
         );
         changed
-    })?;
-    scenario.run("delete ingress site")?;
-    eventually("no node-ingress runs", || {
-        scenario
-            .signal("n1", "node-ingress", Signal::SIGCONT)
-            .map(|()| String::new())
     })
 }

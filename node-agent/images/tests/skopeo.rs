@@ -159,26 +159,7 @@ async fn skopeo_copies_in_every_direction() {
         assert_eq!(image.id, id);
         served.prepare(&image).unwrap();
     }
-    let tags = skopeo(vec![
-        "list-tags".into(),
-        "--tls-verify=false".into(),
-        format!("docker://{host}/from/layout"),
-    ])
-    .await;
-    assert!(tags.contains("\"v2\""), "{tags}");
-    let inspect_output = skopeo(vec![
-        "inspect".into(),
-        "--tls-verify=false".into(),
-        format!("docker://{host}/again:v4"),
-    ])
-    .await;
-    assert!(inspect_output.contains("\"Architecture\""), "{inspect_output}");
-    skopeo(vec![
-        "delete".into(),
-        "--tls-verify=false".into(),
-        format!("docker://{host}/again:v4"),
-    ])
-    .await;
+    list_inspect_and_delete(host).await;
     assert!(served.get(&name("registry.cluster.local/again:v4")).unwrap().is_none());
 
     // Check that skopeo can read the exported archives.
@@ -203,4 +184,28 @@ async fn skopeo_copies_in_every_direction() {
             "{transport}"
         );
     }
+}
+
+/// Lists the tags of `from/layout`, and inspects and deletes `again:v4`.
+async fn list_inspect_and_delete(host: std::net::SocketAddr) {
+    let tags = skopeo(vec![
+        "list-tags".into(),
+        "--tls-verify=false".into(),
+        format!("docker://{host}/from/layout"),
+    ])
+    .await;
+    assert!(tags.contains("\"v2\""), "{tags}");
+    let inspect_output = skopeo(vec![
+        "inspect".into(),
+        "--tls-verify=false".into(),
+        format!("docker://{host}/again:v4"),
+    ])
+    .await;
+    assert!(inspect_output.contains("\"Architecture\""), "{inspect_output}");
+    skopeo(vec![
+        "delete".into(),
+        "--tls-verify=false".into(),
+        format!("docker://{host}/again:v4"),
+    ])
+    .await;
 }

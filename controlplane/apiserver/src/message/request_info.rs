@@ -272,6 +272,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(clippy::too_many_lines, reason = "this is one flat table")]
     fn paths_are_parsed_as_upstream_parses_them() {
         check("GET", "/api/v1/namespaces", "list", "", "", "namespaces", "", "");
         check(

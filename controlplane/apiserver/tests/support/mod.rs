@@ -152,6 +152,37 @@ impl Standalone {
         settings.client_ca = ca_certificates;
         settings.cluster_ca_pem = ca.pem();
         adjust(&mut settings);
+        let store = Self::open_store(data_dir).await;
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("a port");
+        listener.set_nonblocking(true).expect("nonblocking");
+        let config = Config {
+            listeners: vec![Arc::new(listener)],
+            tls: Arc::new(ArcSwap::from_pointee(tls)),
+            settings,
+            extra,
+        };
+        let handle = serve(config, store.clone(), Arc::new(Registry::with_builtins())).expect("serves");
+        Self::create_defaults(&Local::new(Arc::clone(handle.api()), User::system("system:apiserver"))).await;
+        Self {
+            ca_pem: ca.pem(),
+            admin_pem: admin.pem(),
+            admin_key_pem: admin_key.serialize_pem(),
+            ca: ca.der().clone(),
+            admin: admin.der().clone(),
+            admin_key: admin_key.serialize_der(),
+            expired: (expired.der().clone(), expired_key.serialize_der()),
+            forged: (forged.der().clone(), forged_key.serialize_der()),
+            two_names: (two_names.der().clone(), two_names_key.serialize_der()),
+            agent: (agent.der().clone(), agent_key.serialize_der()),
+            handle,
+            client_ca_issuer: issuer,
+            store,
+            to_be_stopped: StopGuard(true),
+        }
+    }
+
+    /// Opens a store with one member, and waits until that member leads.
+    async fn open_store(data_dir: &std::path::Path) -> Store {
         let store = Store::open(StoreConfig::new(1, data_dir))
             .await
             .expect("the store opens");
@@ -164,16 +195,11 @@ impl Standalone {
         .await
         .expect("a leader within ten seconds")
         .expect("the store is still open");
-        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).expect("a port");
-        listener.set_nonblocking(true).expect("nonblocking");
-        let config = Config {
-            listeners: vec![Arc::new(listener)],
-            tls: Arc::new(ArcSwap::from_pointee(tls)),
-            settings,
-            extra,
-        };
-        let handle = serve(config, store.clone(), Arc::new(Registry::with_builtins())).expect("serves");
-        let local = Local::new(Arc::clone(handle.api()), User::system("system:apiserver"));
+        store
+    }
+
+    /// Creates the namespaces, service accounts and roles that every cluster has.
+    async fn create_defaults(local: &Local) {
         for name in ["default", "kube-system", "kube-public", "kube-node-lease"] {
             local
                 .create(
@@ -192,25 +218,9 @@ impl Standalone {
                 .await
                 .expect("an account");
         }
-        trierarch_apiserver::authorize::bootstrap_policy::reconcile(&local)
+        trierarch_apiserver::authorize::bootstrap_policy::reconcile(local)
             .await
             .expect("default roles");
-        Self {
-            ca_pem: ca.pem(),
-            admin_pem: admin.pem(),
-            admin_key_pem: admin_key.serialize_pem(),
-            ca: ca.der().clone(),
-            admin: admin.der().clone(),
-            admin_key: admin_key.serialize_der(),
-            expired: (expired.der().clone(), expired_key.serialize_der()),
-            forged: (forged.der().clone(), forged_key.serialize_der()),
-            two_names: (two_names.der().clone(), two_names_key.serialize_der()),
-            agent: (agent.der().clone(), agent_key.serialize_der()),
-            handle,
-            client_ca_issuer: issuer,
-            store,
-            to_be_stopped: StopGuard(true),
-        }
     }
 
     /// Returns a client whose certificate makes `user` an administrator during `validity`.
