@@ -73,10 +73,10 @@ pub fn direct_options() -> RegistryOptions {
 
 /// Returns options that try the cluster's registry first, if there is one, and then fall back to [`direct_options`].
 pub async fn for_pulls(data_dir: &Path) -> RegistryOptions {
-    let is_up = crate::cluster::load(data_dir)
+    let is_up = crate::cluster::saved::load(data_dir)
         .ok()
         .flatten()
-        .is_some_and(|topology| crate::cluster::supervisor(&topology).is_some());
+        .is_some_and(|topology| crate::cluster::saved::supervisor(&topology).is_some());
     let mut options = direct_options();
     if is_up || has_own_store(data_dir) {
         match cluster_options(data_dir).await {
@@ -90,7 +90,7 @@ pub async fn for_pulls(data_dir: &Path) -> RegistryOptions {
 /// Returns whether the user targets a cluster with its own image store. A local cluster shares the images in `data_dir`
 /// instead. The mere existence of `~/.kube/config` does not count.
 pub fn has_own_store(data_dir: &Path) -> bool {
-    matches!(crate::cluster::load(data_dir), Ok(None))
+    matches!(crate::cluster::saved::load(data_dir), Ok(None))
         && (machine::is_kubeconfig_env_set() || matches!(Instance::find(data_dir, Role::Server), Ok(Some(_))))
 }
 
@@ -100,7 +100,7 @@ pub fn has_own_store(data_dir: &Path) -> bool {
 /// # Errors
 /// Fails if there is no cluster, or if it does not issue a token to this user.
 pub async fn cluster_options(data_dir: &Path) -> anyhow::Result<RegistryOptions> {
-    let (file, server) = match crate::cluster::load(data_dir)? {
+    let (file, server) = match crate::cluster::saved::load(data_dir)? {
         Some(topology) => (
             kubeconfig::load(&[topology.kubeconfig()])?,
             Some(format!("https://127.0.0.1:{}", topology.port)),

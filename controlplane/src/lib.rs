@@ -19,6 +19,7 @@ pub mod encryption;
 pub mod endpoints;
 pub mod envtest;
 mod extension_servers;
+mod features;
 pub mod identity;
 pub mod join;
 pub mod leadership;

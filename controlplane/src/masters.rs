@@ -11,11 +11,11 @@ use trierarch_api::ApiError;
 use trierarch_raft::{Cause, Member, NodeId, Op, Store, StoreError, Txn, TxnId, View};
 
 use crate::bootstrap::ClusterSettings;
-use crate::encryption;
+use crate::features::{ENCRYPTED_STORE_FORMAT, ENCRYPTION, ROTATION};
 use crate::identity::{Names, Reserved};
 
 /// The features of this release that every master must support before the cluster uses them.
-pub const FEATURES: &[&str] = &[encryption::FEATURE, crate::rotation::FEATURE];
+pub const FEATURES: &[&str] = &[ENCRYPTION, ROTATION];
 /// The prefix of the keys that hold the announcements.
 pub const KEY_PREFIX: &str = "~masters/";
 
@@ -137,7 +137,7 @@ pub(crate) fn joiner_query() -> String {
 /// it has become a member.
 pub(crate) fn check_joiner(store: &Store, query: &str) -> Result<(), ApiError> {
     let mut features = query.split(['=', ',', '&']);
-    if store.required_format() >= Some(encryption::STORE_FORMAT) && !features.any(|name| name == encryption::FEATURE) {
+    if store.required_format() >= Some(ENCRYPTED_STORE_FORMAT) && !features.any(|name| name == ENCRYPTION) {
         return Err(ApiError::bad_request(
             "this cluster encrypts its Secrets, which the release of the joining master cannot read: upgrade that master first",
         ));

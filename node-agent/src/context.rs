@@ -41,10 +41,10 @@ pub struct NodeContext {
     pub watched: Watched,
     /// The node's `resolv.conf`.
     pub node_resolver: Arc<trierarch_network::resolv::ResolvFile>,
-    pub(crate) devices: Arc<crate::devices::Devices>,
+    pub(crate) devices: Arc<crate::devices::manager::Devices>,
     pub(crate) pings: crate::node::pings::Pings,
     pub(crate) problems: crate::node::problems::Problems,
-    pub(crate) floating: watch::Sender<crate::network::floating::Rules>,
+    pub(crate) floating: watch::Sender<crate::network::floating::outcome::Rules>,
 }
 
 impl NodeContext {

@@ -7,6 +7,8 @@ use trierarch_runtime::private;
 
 use crate::error::AgentError;
 
+/// The name of the agent's socket in its data directory.
+pub const SOCKET: &str = "agent.sock";
 /// The default directory for the manifests of static pods.
 pub(crate) const STATIC_PODS: &str = "static-pods";
 /// The agent's subdirectories. Each is made private separately, because the parent may have to stay accessible to other
@@ -26,7 +28,7 @@ const SUBDIRECTORIES: [&str; 10] = [
 /// Other Trierarch entries in the data directory. The code that creates them also sets their permissions.
 const OTHER_ENTRIES: [&str; 6] = [
     trierarch_ingress::LOG_DIRECTORY,
-    crate::shutdown::SOCKET,
+    SOCKET,
     "images",
     "machine.json",
     "machine.pid",

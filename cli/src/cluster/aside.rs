@@ -5,16 +5,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, bail};
 
-/// The entries of the data directory that belong to one cluster. Images and logs are reused by the next cluster.
-pub const CLUSTER_ENTRIES: [&str; 7] = [
-    "masters",
-    "nodes",
-    "token",
-    "agent-token",
-    "authority.pem",
-    "kubeconfig",
-    "cluster.json",
-];
+use crate::data_dir::entries::CLUSTER_ENTRIES;
 
 /// Moves the cluster's files into a new `aside-TIME` directory in `data_dir`, and returns its path.
 ///
@@ -40,7 +31,7 @@ pub fn move_entries(data_dir: &Path, entries: &[impl AsRef<Path>], now: jiff::Ti
             mount_point.display()
         );
     }
-    let backup_dir = data_dir.join(crate::data_dir::unused_backup_name(data_dir, now, ""));
+    let backup_dir = data_dir.join(crate::data_dir::entries::unused_backup_name(data_dir, now, ""));
     for part in entries {
         let target = backup_dir.join(part);
         for directory in [&backup_dir, target.parent().unwrap_or(&backup_dir)] {

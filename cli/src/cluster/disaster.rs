@@ -12,9 +12,7 @@ use super::lock::{self, DataDirLock};
 use super::supervisor::SupervisorCommand;
 use super::topology::{Host, Topology};
 use super::{aside, files, stop, teardown};
-
-/// The directory in which a restore prepares the next `masters`.
-pub const STAGING_DIR: &str = "masters.restoring";
+use crate::data_dir::entries::STAGING_DIR;
 
 /// A local cluster that no other command can start while this value lives.
 pub struct StoppedCluster {
@@ -33,7 +31,7 @@ impl StoppedCluster {
             return Ok(None);
         };
         ensure!(
-            super::supervisor(&topology).is_none(),
+            super::saved::supervisor(&topology).is_none(),
             "cluster {:?} is running: stop it first with trierarch stop{}",
             topology.name,
             super::data_dir_option(&topology.data_dir)

@@ -27,7 +27,7 @@ pub async fn gracefully(
     was_interrupted: bool,
 ) -> anyhow::Result<()> {
     let command = grace_seconds_max.map_or(SupervisorCommand::Shutdown, SupervisorCommand::Stop);
-    if super::supervisor(topology).is_some() {
+    if super::saved::supervisor(topology).is_some() {
         tokio::select! {
             // a supervisor of an earlier version refuses `Shutdown`; `stop` then sends it SIGTERM
             _response = supervisor::send_command(topology, &command) => {}
@@ -57,7 +57,7 @@ async fn show_progress(topology: &Topology) {
 /// # Errors
 /// Fails if a link, namespace, firewall rule or cgroup cannot be removed.
 pub async fn stop(topology: &Topology, command: &SupervisorCommand) -> anyhow::Result<()> {
-    if let Some(process) = super::supervisor(topology) {
+    if let Some(process) = super::saved::supervisor(topology) {
         let timeout = if *command == SupervisorCommand::Down {
             TIMEOUT
         } else {

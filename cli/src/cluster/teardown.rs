@@ -5,10 +5,10 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-use crate::cluster::aside::CLUSTER_ENTRIES;
 use crate::cluster::supervisor::{self, SupervisorCommand};
 use crate::cluster::topology::Topology;
 use crate::cluster::{kept_volumes, stop};
+use crate::data_dir::entries::CLUSTER_ENTRIES;
 
 /// Selects the optional data to remove along with a cluster.
 #[derive(Clone, Copy, Debug)]
@@ -44,7 +44,7 @@ pub async fn take_down(topology: &Topology, options: RemoveOptions) -> anyhow::R
         .filter(|(_, wanted)| *wanted)
         .map(|(name, _)| name);
     // The cluster's description is removed last, so that the next `down` can finish an interrupted one.
-    for name in ["builds", super::disaster::STAGING_DIR]
+    for name in ["builds", crate::data_dir::entries::STAGING_DIR]
         .into_iter()
         .chain(optional_entries)
         .chain(CLUSTER_ENTRIES)

@@ -444,7 +444,8 @@ impl Disk {
                 return Ok(trees::remove(&original)?);
             }
             if has_entries(&image_path) {
-                let backup = super::unused_backup_name(&self.data_dir, jiff::Timestamp::now(), &format!("-{name}"));
+                let backup =
+                    super::entries::unused_backup_name(&self.data_dir, jiff::Timestamp::now(), &format!("-{name}"));
                 let backup = self.data_dir.join(backup);
                 eprintln!(
                     "{} was written to while its own file system was not mounted: see {}",
@@ -472,8 +473,8 @@ impl Disk {
     /// Fails if a cluster is running in the data directory. An earlier version may have started one on the unsuitable
     /// file system, and its files must not move while it runs.
     fn refuse_while_running(&self) -> anyhow::Result<()> {
-        match crate::cluster::load(&self.data_dir) {
-            Ok(Some(cluster)) if crate::cluster::supervisor(&cluster).is_some() => {
+        match crate::cluster::saved::load(&self.data_dir) {
+            Ok(Some(cluster)) if crate::cluster::saved::supervisor(&cluster).is_some() => {
                 bail!(
                     "cluster {:?} is running in this directory: stop it with trierarch stop, then try again",
                     cluster.name

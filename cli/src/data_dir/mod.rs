@@ -2,6 +2,7 @@
 //! system.
 
 mod disk;
+pub mod entries;
 mod failure;
 mod loop_device;
 mod probe;
@@ -16,7 +17,7 @@ pub use disk::{release, unlock_image};
 pub use failure::advise_on_disk_failure;
 use trierarch_runtime::private;
 
-use crate::cluster::aside::CLUSTER_ENTRIES;
+use self::entries::{CLUSTER_ENTRIES, unused_backup_name};
 use crate::cluster::kept_volumes;
 
 /// The subdirectories that hold data. Each is made private separately, because the data directory may have to stay
@@ -36,7 +37,7 @@ const CONTAINER_DIRS: [&str; 4] = ["images", "nodes", "local", "builds"];
 /// The prefixes of other names that Trierarch creates: backups, kept volumes and leftovers of killed commands.
 const OWN_PREFIXES: [&str; 5] = [
     "aside-",
-    crate::cluster::disaster::STAGING_DIR,
+    self::entries::STAGING_DIR,
     "kubeconfig.",
     kept_volumes::VOLUMES_FILE,
     probe::PREFIX,
@@ -104,19 +105,6 @@ pub fn mount_images(images_dir: &Path) -> anyhow::Result<()> {
 
 fn parent_and_name(directory: &Path) -> Option<(&Path, &str)> {
     Some((directory.parent()?, directory.file_name()?.to_str()?))
-}
-
-/// Returns the name `aside-TIME` followed by `suffix`. If `data_dir` already has such an entry, the time gets a number,
-/// because a second backup in the same second must not replace files of the first.
-pub fn unused_backup_name(data_dir: &Path, now: jiff::Timestamp, suffix: &str) -> String {
-    let time = now.strftime("%Y%m%d-%H%M%S").to_string();
-    let mut name = format!("aside-{time}{suffix}");
-    let mut number = 1;
-    while data_dir.join(&name).symlink_metadata().is_ok() {
-        number += 1;
-        name = format!("aside-{time}.{number}{suffix}");
-    }
-    name
 }
 
 /// Renames the `nodes` directory to a backup if it is in an ext4 image, because it then cannot be moved with the

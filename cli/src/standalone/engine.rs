@@ -23,7 +23,7 @@ use trierarch_runtime::{ContainerState, ContainerStatus, Runtime, RuntimeConfig}
 use super::options::{self, Network};
 use super::record::{Record, RunOutcome};
 use super::volumes::Volumes;
-use super::{monitor, network};
+use super::{monitor_process, network};
 use crate::cluster::cgroup;
 use crate::cluster::process::{ProcessId, boot_id};
 
@@ -411,7 +411,7 @@ impl Engine {
                     // the monitor may have been killed by a user or lost in a reboot
                     let needs_monitor =
                         container.is_restarting() || (container.run.is_some() && container.record.needs_monitor());
-                    if needs_monitor && !is_process_alive(monitor::PID_FILE) {
+                    if needs_monitor && !is_process_alive(monitor_process::PID_FILE) {
                         self.restart_monitor(&container);
                     }
                 }
@@ -427,7 +427,7 @@ impl Engine {
                 .as_ref()
                 .filter(|_| container.record.network == Network::Private);
             let sockets = run.map(|run| self.dns_sockets(&run.sandbox_id)).transpose()?;
-            monitor::spawn(&self.container_dir(container.id()), sockets)
+            monitor_process::spawn(&self.container_dir(container.id()), sockets)
         };
         if let Err(error) = respawn() {
             tracing::warn!(

@@ -10,7 +10,7 @@ use trierarch_runtime::{Runtime, users};
 use super::engine::{Container, Engine};
 use super::launch::Started;
 use super::log::LogReader;
-use super::monitor;
+use super::monitor_process;
 use super::streams::{self, TerminalEvent, UntilDetach};
 
 /// The interval at which the log is polled for new output.
@@ -51,7 +51,7 @@ impl Engine {
         );
         drop(relay);
         let (lock, data) = (self.lock()?, self.container_dir(container.id()));
-        if !monitor::is_this_process(&data) {
+        if !monitor_process::is_this_process(&data) {
             return code;
         }
         if code.is_err() && container.record.ephemeral {
@@ -59,7 +59,7 @@ impl Engine {
             self.remove(&lock, container.id(), true)?;
         } else if self.get(container.id()).is_some_and(|current| current.run.is_some()) {
             // The user detached. The next call of `lock` finds that the container has no monitor and spawns one.
-            std::fs::remove_file(data.join(monitor::PID_FILE))
+            std::fs::remove_file(data.join(monitor_process::PID_FILE))
                 .context("cannot detach: the container could not be handed to its background monitor process")?;
             drop(lock);
             self.lock()?;

@@ -16,7 +16,7 @@ use super::mounts::{self, MountRequest, Source};
 use super::options::{self, ImageDefaults, Network, RunOptions};
 use super::record::{Record, RunOutcome};
 use super::restart::{History, Policy};
-use super::{etc_files, monitor, network, view};
+use super::{etc_files, monitor_process, network, view};
 use crate::cluster::process::boot_id;
 
 /// Limits on the size of a container's log.
@@ -242,10 +242,10 @@ impl Engine {
         self.runtime.create_container(&sandbox, spec)?;
         let relay = match mode {
             StartMode::Foreground { .. } if record.policy == Policy::No => {
-                monitor::register(&data, std::process::id())?;
+                monitor_process::register(&data, std::process::id())?;
                 sockets.map(DnsRelay::start).transpose()?
             }
-            _ if record.needs_monitor() => monitor::spawn(&data, sockets).map(|()| None)?,
+            _ if record.needs_monitor() => monitor_process::spawn(&data, sockets).map(|()| None)?,
             _ => None,
         };
         let log = LogReader::from_now(&self.log_path(&id)).context("cannot open the container's log")?;

@@ -12,6 +12,7 @@ pub mod foreground;
 pub mod launch;
 pub mod log;
 pub mod monitor;
+mod monitor_process;
 pub mod mounts;
 pub mod network;
 pub mod options;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use jiff::Timestamp;
 
-use crate::checks::traffic::{ingress, service};
+use crate::checks::traffic::{ingress, selection};
 use crate::checks::{self, autoscaler, budget, finalizers, masters, node, pod};
 use crate::finding::{Cause, Finding, Fix, ObjectRef, Report, Scope};
 use crate::snapshot::item::Item;
@@ -95,7 +95,7 @@ fn named(view: &View<'_>, object: &ObjectRef) -> Vec<Finding> {
 fn follow<'a>(view: &View<'a>, item: &'a Item) -> Vec<Finding> {
     let mut items = view.family(item);
     items.extend(match item.kind {
-        "Service" => service::backends(view, item),
+        "Service" => selection::backends(view, item),
         "Node" => budget::on_node(view, item),
         "PodDisruptionBudget" => budget::pods(view, item),
         "HorizontalPodAutoscaler" => autoscaler::target(view, item)

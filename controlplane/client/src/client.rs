@@ -9,8 +9,10 @@ use futures::future::OptionFuture;
 use futures::{Stream, TryStreamExt};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use trierarch_api::{ApiError, Reason};
+use trierarch_api::ApiError;
 
+pub use crate::error::Error;
+use crate::error::{expired_certificate_message, format_error_chain};
 use crate::failover::{self, Choice, Failover, NoResponse};
 use crate::freshness::Freshness;
 use crate::pool::Pool;
@@ -36,50 +38,6 @@ pub struct Config {
     pub user_agent: String,
     /// The timeout of requests that do not set their own.
     pub timeout: Duration,
-}
-
-/// The error of a failed request.
-#[derive(Debug, thiserror::Error)]
-pub enum Error {
-    /// The server rejected the request with a `Status`.
-    #[error(transparent)]
-    Api(#[from] ApiError),
-    /// No server responded. Unless `unsent` is true, a write may or may not have been applied.
-    #[error("cannot reach {server}: {reason}")]
-    Transport {
-        /// The server's base URL.
-        server: String,
-        /// The cause of the failure.
-        reason: String,
-        /// True if the request was never sent, so that a retry is safe.
-        unsent: bool,
-    },
-    /// The response could not be decoded.
-    #[error("cannot decode the response: {0}")]
-    Decode(String),
-    /// The client configuration is invalid.
-    #[error("invalid client configuration: {0}")]
-    Config(String),
-}
-
-impl Error {
-    /// Returns the `Status` reason if the server rejected the request.
-    pub fn reason(&self) -> Option<Reason> {
-        match self {
-            Self::Api(error) => Some(error.reason),
-            _ => None,
-        }
-    }
-
-    /// Returns true if the server responded with 404 `NotFound`.
-    pub fn is_not_found(&self) -> bool {
-        self.reason() == Some(Reason::NotFound)
-    }
-
-    /// Returns true if the server responded with 409 `Conflict`, which means that the object has changed.
-    pub fn is_conflict(&self) -> bool {
-        self.reason() == Some(Reason::Conflict)
-    }
 }
 
 /// The format of a patch.
@@ -591,41 +549,6 @@ fn find_tls_error<'e>(error: &'e (dyn std::error::Error + 'static)) -> Option<&'
     error
         .downcast_ref()
         .or_else(|| find_tls_error(error.downcast_ref::<std::io::Error>()?.get_ref()?))
-}
-
-/// If the server's certificate has expired, returns the message that other Kubernetes clients print in that case.
-fn expired_certificate_message(error: &(dyn std::error::Error + 'static)) -> Option<String> {
-    let tls = find_tls_error(error)?;
-    let rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { time, not_after }) = tls else {
-        return None;
-    };
-    let to_timestamp = |time: &rustls_pki_types::UnixTime| {
-        let seconds = i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
-        jiff::Timestamp::from_second(seconds).unwrap_or(jiff::Timestamp::MAX)
-    };
-    Some(format!(
-        "tls: failed to verify certificate: x509: certificate has expired or is not yet valid: current time {} is after {}",
-        to_timestamp(time),
-        to_timestamp(not_after)
-    ))
-}
-
-/// Formats an error with all its sources, because reqwest keeps the actual cause there.
-pub(crate) fn format_error_chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(inner) = source {
-        if let Some(message) = expired_certificate_message(inner) {
-            return message;
-        }
-        let inner_text = inner.to_string();
-        if !text.contains(&inner_text) {
-            text.push_str(": ");
-            text.push_str(&inner_text);
-        }
-        source = inner.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::client::{Client, Config, Error, Request};
+use crate::client::{Client, Config, Request};
+use crate::error::Error;
 use crate::tls;
 use crate::token::JoinToken;
 

@@ -7,6 +7,7 @@
 
 pub mod client;
 mod deprecated;
+mod error;
 mod failover;
 pub mod freshness;
 pub mod join;

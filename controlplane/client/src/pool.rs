@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use crate::client::{Config, Error, format_error_chain};
+use crate::client::Config;
+use crate::error::{Error, format_error_chain};
 
 /// The idle time before an HTTP/2 ping, and the timeout for its response. Pings detect a server process that hangs. A
 /// client that has other servers gives up early. One that has none gains nothing by that.

@@ -14,7 +14,8 @@ use tokio::sync::watch as signal;
 use trierarch_api::Reason;
 use trierarch_api::json_text::ListText;
 
-use crate::client::{Client, Error, Request};
+use crate::client::{Client, Request};
+use crate::error::Error;
 use crate::failover::Choice;
 use crate::freshness::Tracked;
 use crate::watch::WatchEvent;

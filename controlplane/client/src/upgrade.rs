@@ -6,7 +6,8 @@ use tokio_tungstenite::tungstenite::http::{HeaderName, HeaderValue};
 use tokio_tungstenite::tungstenite::{Error as SocketError, Message};
 use trierarch_api::ApiError;
 
-use crate::client::{Client, Error, format_error_chain};
+use crate::client::Client;
+use crate::error::{Error, format_error_chain};
 use crate::failover::{self, NoResponse};
 use crate::route::{Address, Stream};
 

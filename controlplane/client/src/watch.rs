@@ -8,7 +8,8 @@ use serde::Deserialize;
 use serde_json::Value;
 use trierarch_api::ApiError;
 
-use crate::client::{Client, Error, Request};
+use crate::client::{Client, Request};
+use crate::error::Error;
 
 /// A server may take several seconds to start a watch at a revision that it has not applied yet.
 const HEAD_TIMEOUT_MIN: Duration = Duration::from_secs(10);

@@ -6,7 +6,6 @@ use crate::fields::Problem;
 use crate::input::Name;
 use crate::listener::DeclaredListener;
 use crate::policy::Policies;
-use crate::route::Findings;
 
 #[derive(Debug, Default)]
 pub struct Resolution<'a> {
@@ -142,4 +141,16 @@ pub struct BackendTls<'a> {
     pub ca_config_maps: Vec<Name<'a>>,
     /// Whether the node's certificate authorities are trusted instead.
     pub uses_system_roots: bool,
+}
+
+/// What the status of a route and of policies is derived from.
+#[derive(Debug, Default)]
+pub(crate) struct Findings<'a> {
+    /// Set if no rule is implemented. The route still attaches, so that no other route receives its requests.
+    pub(crate) rejection: Option<Problem>,
+    pub(crate) invalid_rules: Vec<Problem>,
+    pub(crate) unresolved: Option<Problem>,
+    pub(crate) services: Vec<Name<'a>>,
+    /// Each reference to one of our Gateways, with the Gateway's index if the route is attached.
+    pub(crate) parents: Vec<(&'a Value, Result<usize, Problem>)>,
 }

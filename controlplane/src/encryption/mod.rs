@@ -33,15 +33,13 @@ use self::plan::Facts;
 use self::providers::Providers;
 pub use self::status::{KeyStatus, ResourceStatus, Status};
 use crate::identity::Bundle;
-use crate::{clock, masters};
+use crate::{clock, features, masters};
 
 /// The feature that a master announces if it can read encrypted objects.
-pub const FEATURE: &str = "encryption-at-rest";
+pub const FEATURE: &str = features::ENCRYPTION;
 /// The advice that is shown wherever backups are set up or taken.
 pub const KEEP_THE_TOKEN: &str = "Keep the server join token in a safe place, apart from the backups and from the masters. Without it, the Secrets in a backup cannot be restored.";
 
-/// The store's format from which on objects may be encrypted.
-pub(crate) const STORE_FORMAT: u8 = 3;
 /// The prefix of the keyring and of the masters' reports.
 const KEY_PREFIX: &str = "~encryption/state/";
 /// The timeout of one request to the store.
@@ -285,7 +283,9 @@ impl Encryption {
 
     /// Stores `keyring`, unless the keyring has changed since `view`.
     async fn replace_keyring(&self, view: &View, keyring: &Keyring) -> anyhow::Result<()> {
-        self.store.require_format(STORE_FORMAT, TIMEOUT).await?;
+        self.store
+            .require_format(features::ENCRYPTED_STORE_FORMAT, TIMEOUT)
+            .await?;
         let txn = txn(vec![Keyring::guard(view)], vec![keyring.to_op()]);
         ensure!(
             matches!(self.store.txn(txn, TIMEOUT).await?, Committed::At(_)),

@@ -20,4 +20,4 @@ pub use self::routes::PATH;
 pub(crate) use self::routes::mount;
 
 /// The name under which masters announce that they follow rotations.
-pub const FEATURE: &str = "credential-rotation";
+pub const FEATURE: &str = crate::features::ROTATION;

@@ -93,7 +93,7 @@ impl RotationApi {
             let exclusion = self
                 .server
                 .store()
-                .require_format(crate::encryption::STORE_FORMAT, record::TIMEOUT);
+                .require_format(crate::features::ENCRYPTED_STORE_FORMAT, record::TIMEOUT);
             exclusion.await.map_err(|error| store_error(&error))?;
             match record::commit(self.server.store(), &view, &next, user).await {
                 Ok(true) => {

@@ -11,8 +11,8 @@ use rustls::sign::CertifiedKey;
 use trierarch_tls::KeyPairError;
 use x509_parser::extensions::GeneralName;
 
-use crate::routes::wildcard_of;
 use crate::table::{Binding, KeyPair};
+use crate::wildcard::wildcard_of;
 
 pub(crate) const HTTP_PROTOCOLS: [&str; 3] = ["h2", "http/1.1", "http/1.0"];
 

@@ -20,9 +20,9 @@ use crate::forward::Proxy;
 use crate::handover::{self, SocketFile};
 use crate::listen::{self, Kind, Limits};
 use crate::live_objects::{self, COUNTS_SOCKET, METRICS_SOCKET};
-use crate::sandbox;
 use crate::table::{Binding, KeyPair, Table};
 use crate::telemetry::{LOG_DIRECTORY, LogFile};
+use crate::{accept, sandbox};
 
 /// How long the access log may take to write its last lines.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -155,7 +155,7 @@ impl Server {
             };
             let Ok((agent, _)) = accepted else {
                 // Probably out of file descriptors. Without a pause this would be a busy loop.
-                tokio::time::sleep(listen::ACCEPT_PAUSE).await;
+                tokio::time::sleep(accept::ACCEPT_PAUSE).await;
                 continue;
             };
             let (mut agent, mut line) = (BufReader::new(agent), String::new());

@@ -7,6 +7,7 @@
 //! Start reading at `routes` and `gateway` (select the backend), then `forward` (proxies the request), then
 //! `listen` and `control`.
 
+mod accept;
 mod backend;
 mod body;
 mod cache;
@@ -35,6 +36,7 @@ mod telemetry;
 #[cfg(test)]
 mod tests;
 mod tunnel;
+mod wildcard;
 
 pub use backend::{DEMAND_SOCKET, ServiceUse};
 pub use config::{Backend, Certificate, Config, Outcome, Route};

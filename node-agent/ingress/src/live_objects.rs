@@ -10,8 +10,8 @@ use std::time::Duration;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 
+use crate::accept::ACCEPT_PAUSE;
 use crate::forward::Proxy;
-use crate::listen::ACCEPT_PAUSE;
 
 /// The socket's name in the directory that [`crate::run`] is given.
 pub const COUNTS_SOCKET: &str = "ingress-counts.sock";

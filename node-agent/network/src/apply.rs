@@ -14,10 +14,12 @@ use crate::link::{Link, Links, Route, VethPair, Vxlan};
 use crate::netlink::{ChangeMonitor, NetlinkError};
 use crate::netns::{self, NetnsError};
 use crate::nft::{self, NftError};
+pub use crate::plan::Peer;
 use crate::plan::{self, ObservedState, Repair, RouteKind};
+pub use crate::pod_rules::HostPort;
 use crate::pod_rules::{self, PodRules};
 use crate::sysctl::{self, SysctlError};
-use crate::{Cidr, NetnsRef, Protocol};
+use crate::{Cidr, NetnsRef};
 
 /// The file in the state directory that records the pods' addresses.
 pub(crate) const ADDRESSES_FILE: &str = "addresses.json";
@@ -64,28 +66,11 @@ pub struct PodAttachment {
     pub host_ports: Vec<HostPort>,
 }
 
-/// A port on the node that is forwarded to a pod.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
-pub struct HostPort {
-    /// The node address to match. `None` matches any address of the node.
-    pub host_ip: Option<Ipv4Addr>,
-    pub protocol: Protocol,
-    pub host_port: u16,
-    pub container_port: u16,
-}
-
 /// The IP address of an attached pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PodAddress {
     pub id: String,
     pub ip: Ipv4Addr,
-}
-
-/// Another node.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Peer {
-    pub node_ip: Ipv4Addr,
-    pub pod_cidr: Cidr,
 }
 
 /// An error from setting up or changing the pod network.

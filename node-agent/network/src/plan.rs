@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
 use crate::Cidr;
-use crate::apply::Peer;
 use crate::link::Route;
 
 /// The pod network state that the agent finds on its node at startup.
@@ -141,6 +140,13 @@ pub(crate) fn link_alias(id: &str) -> String {
 /// Returns the pod ID in a link alias.
 pub(crate) fn pod_of_alias(alias: &str) -> Option<&str> {
     alias.strip_prefix("trierarch pod ")
+}
+
+/// Another node.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Peer {
+    pub node_ip: Ipv4Addr,
+    pub pod_cidr: Cidr,
 }
 
 #[cfg(test)]

@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
-use crate::Cidr;
-use crate::apply::HostPort;
+use crate::{Cidr, Protocol};
 
 /// The table's name.
 pub(crate) const TABLE: &str = "trierarch-pods";
@@ -120,6 +119,16 @@ impl PodRules {
         );
         text
     }
+}
+
+/// A port on the node that is forwarded to a pod.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize, serde::Deserialize)]
+pub struct HostPort {
+    /// The node address to match. `None` matches any address of the node.
+    pub host_ip: Option<Ipv4Addr>,
+    pub protocol: Protocol,
+    pub host_port: u16,
+    pub container_port: u16,
 }
 
 #[cfg(test)]

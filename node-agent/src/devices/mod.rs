@@ -9,7 +9,7 @@ mod cdi;
 mod checkpoint;
 mod edits;
 mod ledger;
-mod manager;
+pub(crate) mod manager;
 mod messages;
 mod pod_resources;
 mod registration;

@@ -12,7 +12,8 @@ mod stopper;
 
 pub(crate) use self::gate::Gate;
 pub(crate) use self::plan::after_interruption;
+pub use self::socket::request;
 pub(crate) use self::socket::serve;
-pub use self::socket::{SOCKET, request};
 pub use self::stopper::stop_without_agent;
 pub(crate) use self::stopper::was_interrupted;
+pub use crate::data_dir::SOCKET;

@@ -22,13 +22,12 @@ use tokio::time::timeout;
 use trierarch_client::Reflector;
 
 use super::stopper::Stopper;
+use crate::data_dir::SOCKET;
 use crate::helper_process;
 use crate::kubelet::context::Context;
 use crate::kubelet::effects::hooks::HookRunner;
 use crate::task::Task;
 
-/// The socket's name in the agent's data directory.
-pub const SOCKET: &str = "agent.sock";
 const REQUEST_BYTES_MAX: u64 = 1024;
 const HEARTBEAT: Duration = Duration::from_secs(1);
 /// A peer that sends or accepts nothing for this long counts as hung.

@@ -4,20 +4,12 @@ use std::path::Path;
 
 use anyhow::{Context as _, ensure};
 use k8s_openapi::api::core::v1::Container;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use trierarch_api::json::items;
 use trierarch_runtime::spec::Device;
 
 use super::device::is_device;
-use super::notes::MountRecords;
-
-/// What the device cgroup allows a container to do with the device.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Access {
-    ReadOnly,
-    ReadWrite,
-}
+use super::notes::{Access, MountRecords};
 
 /// Checks that the pod uses a volume as its mode demands. This precedes the setup, so that a device is not formatted
 /// for a pod that wants it raw. Ephemeral containers are left to [`devices`], because they must not hold up the pod.

@@ -329,9 +329,9 @@ impl<'a> ResolvedVolume<'a> {
             path: path.clone(),
             is_local: !self.claim.is_null() && self.data_path.is_some(),
             block: self.is_block.then_some(if self.is_read_only {
-                block::Access::ReadOnly
+                notes::Access::ReadOnly
             } else {
-                block::Access::ReadWrite
+                notes::Access::ReadWrite
             }),
             ..MountRecord::default()
         };

@@ -40,7 +40,7 @@ pub(crate) struct MountRecord {
     pub(super) zero_bytes: u64,
     /// Is set if `path` is a device that containers use without a file system.
     #[serde(default)]
-    pub(super) block: Option<super::block::Access>,
+    pub(super) block: Option<Access>,
     /// The claim's path in the API if the PersistentVolume is of the type `local`, and otherwise empty.
     #[serde(default)]
     pub(super) local_claim: String,
@@ -156,4 +156,11 @@ impl MountRecords {
             .and_then(|()| fs::rename(&new, new.with_extension("")));
         written.with_context(|| format!("cannot write {}", new.display()))
     }
+}
+
+/// What the device cgroup allows a container to do with the device.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Access {
+    ReadOnly,
+    ReadWrite,
 }

@@ -8,9 +8,10 @@ use trierarch_raft::NodeId;
 use trierarch_raft::experiment::{Direction, FOR_MS_MAX, Fault, FaultKind, TimersChange};
 use trierarch_raft::happenings::Event;
 
-use crate::experiment::{Experiment, FaultSpec, Step, Trigger, Verb};
+use crate::experiment::{Experiment, FaultSpec, Step, Trigger};
 use crate::recording::{Mark, MemberState, ObservedEvent};
 use crate::target::{self, Target, TargetContext};
+use crate::verb::Verb;
 
 /// An action to perform on a member.
 #[derive(Clone, Debug, PartialEq)]

@@ -9,6 +9,7 @@ pub use crate::deprecated::experiment::*;
 use crate::measure::Measure;
 use crate::span::Span;
 use crate::target::{self, Target};
+pub use crate::verb::Verb;
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
@@ -116,36 +117,6 @@ pub struct Step {
     /// For `fault`, `partition` and `timers`: the duration. If omitted, the effect lasts until `clear` or `heal`.
     #[serde(default, rename = "for")]
     pub lasting: Option<Span>,
-}
-
-/// The action of a step.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub enum Verb {
-    /// Kills the process.
-    Kill,
-    /// Restarts a killed process.
-    Restart,
-    /// Suspends the process.
-    Stop,
-    /// Resumes a suspended process.
-    Continue,
-    /// Transfers leadership.
-    Transfer,
-    /// Makes a member start an election.
-    Campaign,
-    /// Injects a network or disk fault.
-    Fault,
-    /// Clears a member's faults.
-    Clear,
-    /// Partitions the targets from all other members, in both directions.
-    Partition,
-    /// Clears the faults of all members.
-    Heal,
-    /// Overrides a member's timers.
-    Timers,
-    /// Does nothing except give this point in time a name.
-    Mark,
 }
 
 /// An event that a step can wait for.

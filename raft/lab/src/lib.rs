@@ -22,3 +22,4 @@ pub mod simulator;
 pub mod span;
 pub mod story;
 pub mod target;
+mod verb;

@@ -8,7 +8,7 @@ use trierarch_raft::happenings::Event;
 use trierarch_raft::{NodeId, Term};
 
 pub use crate::deprecated::recording::*;
-use crate::experiment::Verb;
+use crate::verb::Verb;
 
 /// The recorded data of all repetitions.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -10,8 +10,8 @@ use trierarch_raft::{NodeId, Term};
 #[doc(hidden)]
 pub use self::Leadership as Reign;
 pub use crate::deprecated::story::*;
-use crate::experiment::Verb;
 use crate::recording::{MemberState, ObservedEvent, Run};
+use crate::verb::Verb;
 
 /// Pre-vote requests that are sent within this many milliseconds count as one round.
 const ROUND_MS: u64 = 40;

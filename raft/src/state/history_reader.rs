@@ -5,10 +5,10 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::command::{Cause, Key, Revision};
+use crate::command::{Key, Revision};
 use crate::state::db::StateDb;
+use crate::state::past::{PastChange, PastDeletion};
 use crate::state::shared::Shared;
-use crate::state::view::Record;
 use crate::types::StoreError;
 
 /// A handle for reading the history. Its reads block on the disk. Drop it promptly, because it keeps the database open.
@@ -18,26 +18,6 @@ pub struct HistoryReader {
     db: Arc<StateDb>,
     compacted: Revision,
     retention: Duration,
-}
-
-/// One change of one key.
-#[derive(Debug)]
-pub struct PastChange {
-    pub revision: Revision,
-    /// The version that the change wrote, or `None` for a deletion.
-    pub record: Option<Record>,
-    /// The revision of the version that the change replaced, or `None` if it created the key.
-    pub previous: Option<Revision>,
-    pub cause: Cause,
-    /// The time on the proposer's clock.
-    pub time_unix_ms: i64,
-}
-
-/// A deletion of a key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct PastDeletion<'a> {
-    pub revision: Revision,
-    pub key: &'a [u8],
 }
 
 impl HistoryReader {

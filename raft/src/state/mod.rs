@@ -8,6 +8,7 @@ pub(crate) mod db;
 pub(crate) mod history_compaction;
 pub(crate) mod history_reader;
 pub(crate) mod hub;
+pub(crate) mod past;
 pub(crate) mod read_at;
 pub(crate) mod revision_gaps;
 pub(crate) mod shared;

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use trierarch_api::json::{items, str_field};
 
 use super::quota;
-use super::traffic::service::lacks_ready_pods;
+use super::traffic::selection::lacks_ready_pods;
 use crate::finding::{Cause, Finding, Fix, ObjectRef};
 use crate::fixes::container_patches;
 use crate::snapshot::item::Item;
@@ -55,7 +55,7 @@ pub(super) fn explain<'a>(view: &View<'a>, controller: &'a Item, error: &str) ->
             workload.reference(),
             format!("its pods are refused: {error}"),
         );
-        Some(finding.fixed_by(super::workload::roll_back(view, workload)))
+        Some(finding.fixed_by(super::rollout::roll_back(view, workload)))
     };
     // Each violation of Pod Security gets a line of its own.
     let evidence = format!("Creating a pod failed: {error}");

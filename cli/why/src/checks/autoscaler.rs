@@ -3,8 +3,8 @@
 use serde_json::{Value, json};
 use trierarch_api::json::{items, str_field};
 
+use super::delays::{SETTLE_SECONDS, SLOW_SECONDS};
 use super::quota::starting_amount;
-use super::{SETTLE_SECONDS, SLOW_SECONDS};
 use crate::finding::{Cause, Finding, Fix};
 use crate::snapshot::item::Item;
 use crate::snapshot::kinds::WORKLOADS;

@@ -6,7 +6,7 @@ use serde_json::json;
 use trierarch_api::LabelSelector;
 use trierarch_api::json::{flag, number};
 
-use super::SLOW_SECONDS;
+use super::delays::SLOW_SECONDS;
 use crate::finding::{Cause, Finding, Fix};
 use crate::snapshot::item::Item;
 use crate::text;

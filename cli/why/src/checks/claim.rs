@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use trierarch_api::json::{str_field, texts};
 use trierarch_api::volumes::{self, BUILT_IN, NO_PROVISIONER, SELECTED_NODE};
 
-use super::{SETTLE_SECONDS, SLOW_SECONDS};
+use super::delays::{SETTLE_SECONDS, SLOW_SECONDS};
 use crate::finding::{Cause, Finding, Fix};
 use crate::snapshot::item::Item;
 use crate::text;

@@ -4,7 +4,8 @@ use serde_json::{Value, json};
 use trierarch_api::json::{items, str_field, texts};
 use trierarch_api::volumes::{CLAIM_PROTECTION, VOLUME_PROTECTION};
 
-use super::{SLOW_SECONDS, claim, grace_seconds};
+use super::claim;
+use super::delays::{SLOW_SECONDS, grace_seconds};
 use crate::finding::{Cause, Finding, Fix, ObjectRef};
 use crate::snapshot::Query;
 use crate::snapshot::item::Item;

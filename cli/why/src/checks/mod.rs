@@ -7,33 +7,20 @@ mod admission;
 pub(crate) mod autoscaler;
 pub(crate) mod budget;
 pub(crate) mod claim;
+mod delays;
 pub(crate) mod finalizers;
 pub(crate) mod masters;
 pub(crate) mod node;
 pub(crate) mod pod;
 mod quota;
+mod rollout;
 pub(crate) mod traffic;
 mod workload;
 
-use crate::finding::{Finding, Scope};
+use crate::finding::Finding;
 use crate::snapshot::item::Item;
 use crate::snapshot::kinds::WORKLOADS;
 use crate::view::View;
-
-/// How long a state may last that controllers normally end at once.
-const SETTLE_SECONDS: i64 = 5;
-/// How long a step may take without any sign of failure before it is reported.
-const SLOW_SECONDS: i64 = 60;
-
-/// Returns how long a state may last that is also part of a slow start or clean-up. A user who names an object
-/// already suspects a problem, so the state is reported sooner.
-fn grace_seconds(view: &View<'_>) -> i64 {
-    if matches!(view.scope, Scope::Object(_)) {
-        SETTLE_SECONDS
-    } else {
-        SLOW_SECONDS
-    }
-}
 
 /// Checks one object. Pods are checked only for finalizers, because [`pod::check`] takes them in groups.
 pub(crate) fn check<'a>(view: &View<'a>, item: &'a Item) -> Vec<Finding> {

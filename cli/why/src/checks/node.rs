@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use trierarch_api::json::{items, str_field};
 use trierarch_api::node_problems::{self, Problem, object_name};
 
-use super::SLOW_SECONDS;
+use super::delays::SLOW_SECONDS;
 use super::traffic::policy;
 use crate::finding::{Cause, Finding, Fix, ObjectRef, Scope};
 use crate::snapshot::item::Item;

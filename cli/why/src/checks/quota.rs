@@ -5,7 +5,7 @@ use trierarch_api::Quantity;
 use trierarch_api::json::items;
 use trierarch_api::quota::{Amounts, amounts, to_json};
 
-use super::workload;
+use super::rollout;
 use crate::finding::{Cause, Finding, Fix};
 use crate::snapshot::item::Item;
 use crate::text::{self, between};
@@ -52,7 +52,7 @@ pub(super) fn exceeded<'a>(view: &View<'a>, controller: &'a Item, error: &str) -
         hard.get(resource)
             .is_some_and(|hard| used(resource).plus(*amount) > *hard)
     });
-    if requested.is_empty() || workload::is_making_room(view, view.workload(controller)) {
+    if requested.is_empty() || rollout::is_making_room(view, view.workload(controller)) {
         return None;
     }
     let present = view
@@ -60,7 +60,7 @@ pub(super) fn exceeded<'a>(view: &View<'a>, controller: &'a Item, error: &str) -
         .iter()
         .filter(|pod| pod.is_active())
         .count();
-    let missing = workload::desired(controller) - i64::try_from(present).ok()?;
+    let missing = rollout::desired(controller) - i64::try_from(present).ok()?;
     let needed = requested
         .iter()
         .map(|(resource, amount)| (resource.clone(), times(*amount, missing).plus(used(resource))));

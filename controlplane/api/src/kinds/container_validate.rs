@@ -6,7 +6,8 @@ use serde_json::Value;
 
 use super::field::Field;
 use super::pod::{os, resources};
-use super::volume_validate::{field_reference, local_path, resource_reference};
+use super::relative_path::local_path;
+use super::volume_validate::{field_reference, resource_reference};
 use crate::values::json::{count, flag, has, items, number, str_field};
 use crate::values::names;
 use crate::values::problem::{Path, Problems};

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::field::Field;
+use super::node_labels::{DEPRECATED_LABELS, warn_about_node_label};
 use super::pod::{annotations, volume_warnings};
 use super::scheduling_validate::{PREFERRED, REQUIRED};
 use crate::values::json::{has, number, str_field};
@@ -13,26 +14,6 @@ use crate::values::problem::Path;
 
 /// How many ports of a pod, and values of an expression, are considered. Ports are compared in pairs.
 const COMPARED_MAX: usize = 64;
-/// Deprecated node labels: the label, the version that deprecated it, and its replacement.
-const DEPRECATED_LABELS: [(&str, &str, &str); 5] = [
-    ("beta.kubernetes.io/arch", "1.14", "kubernetes.io/arch"),
-    ("beta.kubernetes.io/os", "1.14", "kubernetes.io/os"),
-    (
-        "beta.kubernetes.io/instance-type",
-        "1.17",
-        "node.kubernetes.io/instance-type",
-    ),
-    (
-        "failure-domain.beta.kubernetes.io/region",
-        "1.17",
-        "topology.kubernetes.io/region",
-    ),
-    (
-        "failure-domain.beta.kubernetes.io/zone",
-        "1.17",
-        "topology.kubernetes.io/zone",
-    ),
-];
 const DEPRECATED_ANNOTATIONS: [(&str, &str, &str); 3] = [
     (
         "scheduler.alpha.kubernetes.io/critical-pod",
@@ -154,25 +135,6 @@ pub(super) fn node_label_deprecation(label: &str) -> Option<String> {
             format!("deprecated since v{since}; use {new:?} instead")
         }
     })
-}
-
-/// Returns the label that has replaced a beta label of nodes.
-pub(super) fn node_label_successor(label: &str) -> Option<&'static str> {
-    DEPRECATED_LABELS
-        .iter()
-        .find(|(old, ..)| *old == label)
-        .map(|(.., new)| *new)
-}
-
-/// Warns about deprecated node labels in the `matchExpressions` of a selector.
-pub(super) fn warn_about_label_keys(selector: Field<'_, '_>, warnings: &mut Vec<String>) {
-    for expression in selector.items("matchExpressions") {
-        warn_about_node_label(expression.get("key"), warnings);
-    }
-}
-
-fn warn_about_node_label(key: Field<'_, '_>, warnings: &mut Vec<String>) {
-    warnings.extend(node_label_deprecation(key.text()).map(|why| format!("{}: {} is {why}", key.path(), key.text())));
 }
 
 fn warn_about_null_selector(term: Field<'_, '_>, warnings: &mut Vec<String>) {

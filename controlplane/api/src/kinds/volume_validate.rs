@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::field::Field;
+use super::relative_path::local_path;
 use super::storage::claim;
 use super::storage::source::{self, Holder};
 use crate::values::json::{has, items, number, str_field};
@@ -295,20 +296,6 @@ fn validate_projected(value: &Value, path: &Path, problems: &mut Problems) {
             problems.forbidden(&at, "may not specify more than 1 volume type per source");
         }
     }
-}
-
-pub(super) fn reject_backsteps(text: &str, path: &Path, problems: &mut Problems) {
-    if text.split('/').any(|part| part == "..") {
-        problems.invalid(path, text, "must not contain '..'");
-    }
-}
-
-/// Validates that a path is relative and contains no `..` component.
-pub(super) fn local_path(text: &str, path: &Path, problems: &mut Problems) {
-    if text.starts_with('/') {
-        problems.invalid(path, text, "must be a relative path");
-    }
-    reject_backsteps(text, path, problems);
 }
 
 /// Validates a [`local_path`] that also must not start with `..`, a prefix reserved for the volume's internal files.

@@ -11,7 +11,8 @@ use http::{HeaderMap, StatusCode};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
-use crate::client::{Error, Request};
+use crate::client::Request;
+use crate::error::Error;
 use crate::servers::Servers;
 
 /// Work on a former master continues for a random one to three times this long. The client may return in that time,

@@ -9,7 +9,8 @@ use serde_json::Value;
 
 use super::resolve::load_pem;
 use super::{AuthProvider, User};
-use crate::client::{Error, TokenSource};
+use crate::client::TokenSource;
+use crate::error::Error;
 use crate::tls::ClientIdentity;
 
 /// The credentials that a client presents to the server.

@@ -15,7 +15,8 @@ use serde_json::Value;
 
 pub use self::plugin::{Interaction, Plugin, PluginError, Variable};
 pub use self::resolve::Resolved;
-use crate::client::{Client, Error};
+use crate::client::Client;
+use crate::error::Error;
 
 /// The parts of a kubeconfig file that a client needs (`Spec:` client-go `clientcmd/api/v1`).
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]

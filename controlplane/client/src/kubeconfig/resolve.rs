@@ -8,7 +8,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
 use super::{Cluster, Impersonation, KubeConfig, User};
-use crate::client::{Config, Error};
+use crate::client::Config;
+use crate::error::Error;
 use crate::route::{Proxy, Route};
 use crate::tls;
 

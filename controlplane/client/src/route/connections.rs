@@ -15,7 +15,7 @@ use rustls::ClientConfig;
 use tokio::time::Instant;
 
 use super::{Address, Proxy, Route, with_open_timeout};
-use crate::client::{Error, format_error_chain};
+use crate::error::{Error, format_error_chain};
 
 /// The idle time after which an HTTP/2 ping is sent, and also the timeout for its response. Proxies drop idle
 /// connections silently.

@@ -14,20 +14,8 @@ use crate::fields::{self, Problem, check_items, count_or, list, text_or};
 use crate::grants::{Grants, Source};
 use crate::hostname;
 use crate::input::{Lookup, Name};
-use crate::model::{Backend, Filter, Route, RouteKind, Rule, WeightedBackend};
+use crate::model::{Backend, Filter, Findings, Route, RouteKind, Rule, WeightedBackend};
 use crate::policy::Policies;
-
-/// What the status of a route and of policies is derived from.
-#[derive(Debug, Default)]
-pub(crate) struct Findings<'a> {
-    /// Set if no rule is implemented. The route still attaches, so that no other route receives its requests.
-    pub(crate) rejection: Option<Problem>,
-    pub(crate) invalid_rules: Vec<Problem>,
-    pub(crate) unresolved: Option<Problem>,
-    pub(crate) services: Vec<Name<'a>>,
-    /// Each reference to one of our Gateways, with the Gateway's index if the route is attached.
-    pub(crate) parents: Vec<(&'a Value, Result<usize, Problem>)>,
-}
 
 pub(crate) struct RouteReader<'a, 'b> {
     grants: &'b Grants<'a>,

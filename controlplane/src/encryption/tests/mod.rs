@@ -11,9 +11,10 @@ use trierarch_apiserver::apiserver::object_of;
 use trierarch_apiserver::local::DeleteOptions;
 
 use self::fixture::{Master, add_member, files_with, marker, new_bundle, open_store, text_of, until};
+use super::Config;
 use super::config::tests::{ONE, TWO, parse};
-use super::{Config, STORE_FORMAT};
 use crate::disaster::{self, Identity, Restored};
+use crate::features::ENCRYPTED_STORE_FORMAT;
 use crate::identity::pki;
 use crate::masters;
 
@@ -110,7 +111,7 @@ async fn an_upgraded_cluster_encrypts_its_secrets_and_erases_the_plain_text() {
     for master in &all {
         assert_eq!(master.read("secrets", "large").await.as_ref(), Some(&secrets[1].1));
         assert_eq!(master.read("secrets", "later").await.as_ref(), Some(&later));
-        assert_eq!(master.store.required_format(), Some(STORE_FORMAT));
+        assert_eq!(master.store.required_format(), Some(ENCRYPTED_STORE_FORMAT));
     }
     assert!(masters::check_joiner(&all[0].store, "").is_err());
     masters::check_joiner(&all[0].store, &masters::joiner_query()).unwrap();

@@ -115,7 +115,7 @@ impl Demand {
     pub(crate) async fn serve(self: Arc<Self>, listener: UnixListener) {
         loop {
             let Ok((mut agent, _)) = listener.accept().await else {
-                tokio::time::sleep(crate::listen::ACCEPT_PAUSE).await;
+                tokio::time::sleep(crate::accept::ACCEPT_PAUSE).await;
                 continue;
             };
             let changed = self.changed.notified();

@@ -13,7 +13,7 @@ use x509_parser::extensions::GeneralName;
 use super::endpoint::Connectors;
 use crate::cache::Cache;
 use crate::options::BackendTls;
-use crate::routes::wildcard_of;
+use crate::wildcard::wildcard_of;
 
 static SYSTEM: LazyLock<Verifier> = LazyLock::new(|| Verifier::new(Vec::new()).with_host_roots());
 

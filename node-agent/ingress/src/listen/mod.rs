@@ -21,6 +21,7 @@ use tokio_util::task::TaskTracker;
 use self::redirected::Opened;
 use self::socket::Lent;
 pub(crate) use self::tls::Tls;
+use crate::accept::ACCEPT_PAUSE;
 use crate::client::{Activity, Client, InFlight};
 use crate::failure::BoxError;
 use crate::forward::Proxy;
@@ -28,8 +29,6 @@ use crate::headers::{HEAD_BYTES_MAX, HEADERS_MAX};
 use crate::repair::Repaired;
 use crate::shares::{Share, Shares};
 
-/// The pause after `accept` has failed.
-pub(crate) const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How often a connection is checked during its idle timeout. Checking is cheaper than a timer for each request.
 const IDLE_CHECKS: u32 = 5;
 const PING_INTERVAL: Duration = Duration::from_secs(75);

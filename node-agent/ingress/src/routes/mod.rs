@@ -45,11 +45,6 @@ struct Scope<'a> {
     tenants: Option<&'a [usize]>,
 }
 
-/// Returns the wildcard that covers a host.
-pub(crate) fn wildcard_of(host: &str) -> Option<String> {
-    Some(format!("*.{}", host.split_once('.')?.1))
-}
-
 impl Routes {
     pub(crate) fn new(table: &Table, builder: &mut Builder, telemetry: &Telemetry) -> Self {
         let backends = builder.backends.build(table);

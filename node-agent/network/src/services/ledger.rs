@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use super::nft::ServiceRulesConfig;
+use super::config::ServiceRulesConfig;
 use super::rules::{RuleSet, Target, rules};
 use super::snapshot::{Protocol, Service, ServiceKey, ServiceSnapshot};
 

@@ -4,6 +4,7 @@
 //! [`snapshot`] is the input, [`rules`] generates the rules, [`diff`] compares them and [`nft`] applies them.
 //! [`tracer`] simulates a packet's path through the rules, for tests and diagnostics.
 
+mod config;
 pub mod diff;
 pub mod ledger;
 pub mod nft;

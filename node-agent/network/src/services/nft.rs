@@ -4,32 +4,19 @@
 //! nfnetlink transaction with only the differences. Connections survive both, because their address translations are
 //! stored in conntrack.
 
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
+pub use super::config::ServiceRulesConfig;
 use super::diff::{self, diff};
 use super::ledger::{Ledger, Updates};
 use super::rules::{RuleSet, rules};
 use super::shared_maps::{self, SharedMaps};
 use super::{text, wire};
+use crate::ServiceSnapshot;
 use crate::netlink::{Netlink, NetlinkError};
 use crate::nft::{self, NftError};
-use crate::{Cidr, ServiceSnapshot};
-
-/// The node-specific inputs to the Service rules.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ServiceRulesConfig {
-    /// The node addresses on which NodePorts are served.
-    pub node_ips: Vec<Ipv4Addr>,
-    /// The CIDR of all pods. Traffic from it to a Service keeps its source address.
-    pub cluster_cidr: Cidr,
-    /// The CIDR of Service addresses. Packets to an unassigned address in it are rejected.
-    pub service_cidr: Cidr,
-    /// Service addresses that the node serves itself, such as the DNS address. Packets to them are not translated.
-    pub local_ips: Vec<Ipv4Addr>,
-}
 
 /// An error from applying the Service rules.
 #[derive(Debug, thiserror::Error)]

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use super::nft::ServiceRulesConfig;
+use super::config::ServiceRulesConfig;
 use super::snapshot::{Endpoint, Protocol, Service, ServiceKey, ServicePort, ServiceSnapshot, TrafficPolicy};
 use crate::Cidr;
 use crate::ingress_peer::GATEWAY_PORT;

@@ -4,7 +4,7 @@
 use std::fmt::Write;
 use std::net::Ipv4Addr;
 
-use super::nft::ServiceRulesConfig;
+use super::config::ServiceRulesConfig;
 use super::rules::{Refusal, Rule, RuleSet, Target};
 use super::shared_maps::{SharedMaps, Slot, map_name};
 use super::snapshot::Protocol;

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use super::nft::ServiceRulesConfig;
+use super::config::ServiceRulesConfig;
 use super::rules::{Backend, Refusal, Rule, RuleSet};
 use super::snapshot::Protocol;
 pub use crate::deprecated::services_tracer::*;

@@ -1,5 +1,6 @@
 //! Passes the floating addresses that this node can serve to the ARP engine, and records which ones it announces.
 
+pub(crate) mod outcome;
 mod plan;
 
 use std::net::Ipv4Addr;
@@ -13,6 +14,7 @@ use trierarch_api::address_range::EXCLUDED_LABEL;
 use trierarch_network::floating::{Config, Floating, Status};
 use trierarch_network::unserved;
 
+use self::outcome::Rules;
 use self::plan::Fitness;
 pub(super) use self::plan::{Owners, owners, route_ingresses};
 use crate::context::NodeContext;
@@ -24,16 +26,6 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const FAILURES_MAX: u32 = 3;
 /// A file that exists while the kernel may have the table of [`unserved`]. Without it, `nft` need not be run.
 const MARKER: &str = "has-floating-addresses";
-
-/// The outcome of the updates of the Service rules.
-#[derive(Clone, Default, PartialEq, Eq)]
-pub(crate) struct Rules {
-    /// The floating addresses in the rules, or `None` before the first successful update.
-    owners: Option<Owners>,
-    failures: u32,
-    /// How often the whole table was replaced.
-    pub(super) replacements: u64,
-}
 
 /// Reports that the Service rules were replaced. Another program may have flushed all tables.
 pub(super) fn rules_replaced(context: &NodeContext) {

@@ -6,9 +6,9 @@ use std::fmt::Write as _;
 use super::markup::{escape, time};
 use super::timeline::{self, Detail};
 use super::{event_log, histogram};
-use crate::experiment::Verb;
 use crate::measure::{Measure, Value};
 use crate::report::{Report, Row, RunReport};
+use crate::verb::Verb;
 
 const STYLE: &str = include_str!("page.css");
 /// The maximum number of repetitions that are drawn as thumbnails.

@@ -6,10 +6,10 @@ use std::fmt::Write as _;
 use trierarch_raft::NodeId;
 
 use super::markup::{Scale, escape, time};
-use crate::experiment::Verb;
 use crate::recording::{Mark, Outcome};
 use crate::report::RunReport;
 use crate::target::name;
+use crate::verb::Verb;
 
 /// The width of the chart.
 const WIDTH: f64 = 1120.0;

@@ -8,7 +8,7 @@ use trierarch_raft::{NodeId, Term};
 use super::group::{Group, Member};
 use super::observation::Change;
 use super::scene::drops_everything;
-use crate::experiment::Verb;
+use crate::verb::Verb;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Note {

@@ -8,8 +8,8 @@ use trierarch_raft::{NodeId, Term};
 
 use super::log::LogTerms;
 use super::observation::Change;
-use crate::experiment::Verb;
 use crate::recording::MemberState;
+use crate::verb::Verb;
 
 #[derive(Debug, Default)]
 pub(super) struct Group {

@@ -4,8 +4,8 @@ use trierarch_raft::events::Event;
 use trierarch_raft::experiment::Fault;
 use trierarch_raft::{NodeId, Term};
 
-use crate::experiment::Verb;
 use crate::recording::Run;
+use crate::verb::Verb;
 
 /// Something that was observed about one member.
 #[derive(Clone, Debug)]

@@ -13,7 +13,7 @@ use crate::columns::StateColumn;
 use crate::command::{Key, Revision};
 use crate::keys;
 use crate::records::{self, HistoryHead};
-use crate::state::history_reader::PastDeletion;
+use crate::state::past::PastDeletion;
 
 /// The approximate number of heads in one key-value entry.
 const HEADS_PER_ENTRY: usize = 256;

@@ -10,8 +10,8 @@ use super::StateDb;
 use super::row::{Change, RawHistoryEntry};
 use crate::columns::StateColumn;
 use crate::command::{Key, Revision};
-use crate::state::history_reader::PastChange;
 use crate::state::hub::{BATCH_BYTES, BATCH_EVENTS, Event, EventKind};
+use crate::state::past::PastChange;
 use crate::state::view::Record;
 use crate::{keys, records};
 

@@ -285,7 +285,7 @@ fn has_members(data_dir: &Path) -> bool {
 async fn load_stopped_cluster(data_dir: &Path) -> anyhow::Result<Option<Topology>> {
     let known = crate::cluster::load(data_dir).map_err(Damage::Description)?;
     let Some(known) = known else { return Ok(None) };
-    if let Some(process) = crate::cluster::supervisor(&known) {
+    if let Some(process) = crate::cluster::saved::supervisor(&known) {
         let option = data_dir_option(data_dir);
         bail!(
             "cluster {:?} is already running in {} (supervisor {}). Use it with\n  export KUBECONFIG={}\nstop it, keeping its data, with\n  \
@@ -315,7 +315,7 @@ fn start_supervisor(topology: &Topology) -> anyhow::Result<()> {
 
 /// Waits until another command stops the cluster, or stops it when a signal arrives.
 async fn run_in_foreground(topology: &Topology) -> anyhow::Result<()> {
-    let process = crate::cluster::supervisor(topology).context("the supervisor has exited")?;
+    let process = crate::cluster::saved::supervisor(topology).context("the supervisor has exited")?;
     tokio::select! {
         () = process.wait_for_exit() => {
             // A clean shutdown removes this directory.

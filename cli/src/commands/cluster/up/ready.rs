@@ -119,7 +119,7 @@ pub async fn wait(topology: &Topology, began: StartTime, time_limit: Duration) -
     };
     let (client, _) = kubeconfig::client(&[topology.kubeconfig()], None, "trierarch-up")?;
     let mut cluster = ClusterMasters::find(&topology.data_dir).await?;
-    let process = crate::cluster::supervisor(&topology).context("the supervisor exited immediately")?;
+    let process = crate::cluster::saved::supervisor(&topology).context("the supervisor exited immediately")?;
     let mut text = "no master is reachable".to_owned();
     let (mut usable_since, mut removals_checked_at, mut has_served) = (None, now(), false);
     let ready = async {

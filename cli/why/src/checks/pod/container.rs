@@ -5,7 +5,7 @@ use std::fmt;
 use serde_json::Value;
 use trierarch_api::json::{items, number, str_field};
 
-use crate::checks::SLOW_SECONDS;
+use crate::checks::delays::SLOW_SECONDS;
 use crate::finding::{Cause, Finding, Fix};
 use crate::snapshot::item::Item;
 use crate::snapshot::{Query, kinds};

@@ -5,8 +5,9 @@ use trierarch_api::json::{number, str_field, texts};
 
 use super::container::Container;
 use super::{image, probe};
+use crate::checks::delays::SETTLE_SECONDS;
 use crate::checks::quota::{quantity, times};
-use crate::checks::{SETTLE_SECONDS, workload};
+use crate::checks::rollout;
 use crate::finding::{Cause, Finding, Fix};
 use crate::text::{self, quoted_after};
 use crate::view::View;
@@ -88,7 +89,7 @@ fn start_error<'a>(view: &View<'a>, container: Container<'a>, message: &str) -> 
         let finding = container.finding(view, Cause::StartFailed, format!("{container} cannot be started"));
         return finding
             .because(message)
-            .fixed_by(workload::roll_back(view, view.workload(container.pod)));
+            .fixed_by(rollout::roll_back(view, view.workload(container.pod)));
     }
     let mut command = texts(container.spec, "command");
     let first = command.next();
@@ -114,7 +115,7 @@ fn start_error<'a>(view: &View<'a>, container: Container<'a>, message: &str) -> 
 }
 
 fn other_command<'a>(view: &View<'a>, container: Container<'a>, description: &str) -> Option<Fix> {
-    workload::roll_back(view, view.workload(container.pod)).or_else(|| {
+    rollout::roll_back(view, view.workload(container.pod)).or_else(|| {
         let patch = json!({"command": ["sh", "-c", "COMMAND"], "args": null});
         Some(container.change(view, description, &patch)?.filling(&["COMMAND"]))
     })

@@ -5,7 +5,7 @@ use trierarch_api::json::{items, number, str_field};
 
 use super::container::Container;
 use crate::checks::quota::{quantity, times};
-use crate::checks::{node, workload};
+use crate::checks::{node, rollout};
 use crate::finding::{Cause, Finding, Fix};
 use crate::snapshot::item::Item;
 use crate::text::quoted_after;
@@ -24,7 +24,7 @@ pub(super) fn still_matters(view: &View<'_>, pod: &Item) -> bool {
         }
         owner => {
             let changes = items(pod.status(), "conditions").map(|condition| str_field(condition, "lastTransitionTime"));
-            let lacks_pods = owner.is_some_and(|owner| !workload::is_rolled_out(owner));
+            let lacks_pods = owner.is_some_and(|owner| !rollout::is_rolled_out(owner));
             view.age(changes.max().unwrap_or(&pod.created)) < RECENT_SECONDS
                 && (lacks_pods || pod.status()["reason"] == "Evicted")
         }

@@ -4,7 +4,8 @@ use serde_json::json;
 use trierarch_api::json::{items, str_field, texts};
 
 use super::container::Container;
-use crate::checks::{SLOW_SECONDS, workload};
+use crate::checks::delays::SLOW_SECONDS;
+use crate::checks::rollout;
 use crate::finding::{Cause, Finding, Fix};
 use crate::snapshot::Query;
 use crate::text::{self, between};
@@ -202,7 +203,7 @@ fn set_image<'a>(view: &View<'a>, container: Container<'a>, description: &str, i
 }
 
 fn other_image<'a>(view: &View<'a>, container: Container<'a>, description: &str) -> Option<Fix> {
-    workload::roll_back(view, view.workload(container.pod))
+    rollout::roll_back(view, view.workload(container.pod))
         .or_else(|| Some(set_image(view, container, description, "IMAGE")?.filling(&["IMAGE"])))
 }
 

@@ -18,7 +18,8 @@ use trierarch_api::json::{items, str_field};
 use trierarch_api::volumes::claim_names;
 
 use self::container::Container;
-use super::{SLOW_SECONDS, node, workload};
+use super::delays::SLOW_SECONDS;
+use super::{node, rollout};
 use crate::finding::{Cause, Finding, Fix};
 use crate::snapshot::item::Item;
 use crate::text;
@@ -115,7 +116,7 @@ pub(crate) fn check<'a>(view: &View<'a>, group: &[&'a Item]) -> Vec<Finding> {
 
 /// Returns whether a controller's pods belong to an earlier revision, and the rollout that replaces them still runs.
 fn is_being_replaced<'a>(view: &View<'a>, controller: &'a Item) -> bool {
-    workload::is_superseded(view, controller) && view.workload(controller).spec()["paused"] != true
+    rollout::is_superseded(view, controller) && view.workload(controller).spec()["paused"] != true
 }
 
 fn on_node<'a>(view: &View<'a>, pod: &'a Item) -> Vec<Finding> {
@@ -136,7 +137,7 @@ fn on_node<'a>(view: &View<'a>, pod: &'a Item) -> Vec<Finding> {
 fn blocks_stateful_set(view: &View<'_>, pod: &Item, finding: &Finding) -> Option<Finding> {
     let set = view
         .owner(pod)
-        .filter(|owner| owner.kind == "StatefulSet" && !workload::keeps_old_pods(owner))?;
+        .filter(|owner| owner.kind == "StatefulSet" && !rollout::keeps_old_pods(owner))?;
     let is_outdated = set.status()["updateRevision"].as_str()? != pod.labels.get("controller-revision-hash")?;
     (is_outdated && finding.object == set.reference()).then(|| {
         let fix = Fix::new(
@@ -188,7 +189,7 @@ fn starting<'a>(view: &View<'a>, pod: &'a Item) -> Option<Finding> {
                 .into_iter()
                 .flat_map(|container| container.log(view, false)),
         );
-        return Some(finding.fixed_by(workload::roll_back(view, workload)));
+        return Some(finding.fixed_by(rollout::roll_back(view, workload)));
     }
     let subject = if view.is_named(pod) { pod } else { workload };
     view.in_progress(

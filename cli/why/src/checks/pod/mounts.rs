@@ -7,7 +7,8 @@ use trierarch_api::json::{items, str_field};
 
 use super::container::Container;
 use super::references::Missing;
-use crate::checks::{SETTLE_SECONDS, SLOW_SECONDS, workload};
+use crate::checks::delays::{SETTLE_SECONDS, SLOW_SECONDS};
+use crate::checks::rollout;
 use crate::finding::{Cause, Finding};
 use crate::snapshot::item::Item;
 use crate::text::quoted_after;
@@ -77,7 +78,7 @@ fn explain<'a>(view: &View<'a>, pod: &'a Item, message: &str) -> Option<Finding>
                 json!({"volumes": [{"name": name, "hostPath": {"type": format!("{kind}OrCreate")}}]}),
             )
         }
-        _ => workload::roll_back(view, workload),
+        _ => rollout::roll_back(view, workload),
     };
     let finding = Finding::new(
         Cause::MountFailing,
@@ -100,7 +101,7 @@ fn sandbox<'a>(view: &View<'a>, pod: &'a Item, message: &str) -> Option<Finding>
         view.change_spec(pod, "Use the built-in runtime.", json!({"runtimeClassName": null}))
             .map(|fix| fix.warn("This weakens security: the pods do not get the isolation of that runtime."))
     } else {
-        workload::roll_back(view, workload)
+        rollout::roll_back(view, workload)
     };
     Some(
         Finding::new(

@@ -7,13 +7,13 @@ use trierarch_api::json::{flag, items, members, str_field, texts};
 use trierarch_api::placement::tolerates;
 use trierarch_api::selector::{Operator, Requirement};
 
-use super::scheduling::{REQUIRED, claims};
 use crate::checks::node;
 use crate::finding::{Cause, Finding, Fix};
 use crate::fixes::renames;
 use crate::snapshot::item::Item;
 use crate::text;
 use crate::view::View;
+use trierarch_api::volumes::claim_names;
 
 /// The prefix of the taints that follow from a node's conditions. Tolerating them is not a fix.
 const AUTOMATIC_TAINTS: &str = "node.kubernetes.io/";
@@ -318,4 +318,10 @@ pub(super) fn misplaced_claim<'a>(view: &View<'a>, pod: &'a Item) -> Option<Find
         obstacle(view, pod, &usable)?.because(format!("The pod cannot move, because {places}."))
     };
     Some(Finding { chain, ..finding })
+}
+
+pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+
+pub(super) fn claims<'a>(view: &View<'a>, pod: &'a Item) -> impl Iterator<Item = &'a Item> {
+    claim_names(pod.json()).filter_map(|name| view.get("PersistentVolumeClaim", &pod.namespace, &name).found())
 }

@@ -4,8 +4,9 @@ use serde_json::{Value, json};
 use trierarch_api::json::{number, or, str_field, texts};
 
 use super::container::Container;
+use crate::checks::delays::SETTLE_SECONDS;
+use crate::checks::rollout;
 use crate::checks::traffic::ports::{self, Reach};
-use crate::checks::{SETTLE_SECONDS, workload};
 use crate::finding::{Cause, Finding, Fix};
 use crate::text;
 use crate::view::View;
@@ -151,7 +152,7 @@ impl<'a> Probe<'a> {
                 json!({"timeoutSeconds": seconds}),
             );
         }
-        workload::roll_back(view, view.workload(self.container.pod)).or_else(|| match handler {
+        rollout::roll_back(view, view.workload(self.container.pod)).or_else(|| match handler {
             "exec" => {
                 let description = "Correct what the probe reports. If the probe itself is wrong, replace its command.";
                 Some(change(description, json!({"exec": {"command": ["sh", "-c", "COMMAND"]}}))?.filling(&["COMMAND"]))

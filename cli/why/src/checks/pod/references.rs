@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use trierarch_api::json::{flag, items, str_field};
 
 use super::container::Container;
-use crate::checks::workload;
+use crate::checks::rollout;
 use crate::finding::{Cause, Finding, Fix};
 use crate::fixes::{renames, visit_strings};
 use crate::snapshot::item::Item;
@@ -53,7 +53,7 @@ pub(super) fn check<'a>(view: &View<'a>, container: Container<'a>) -> Option<Fin
         } else {
             Cause::StartFailed
         };
-        (cause, workload::roll_back(view, view.workload(container.pod)))
+        (cause, rollout::roll_back(view, view.workload(container.pod)))
     };
     let finding = container.finding(view, cause, format!("{container} cannot be created: {problem}"));
     Some(

@@ -2,18 +2,19 @@
 
 use serde_json::{Value, json};
 use trierarch_api::json::{items, str_field};
-use trierarch_api::volumes::claim_names;
 
 use super::container::Container;
+use super::placement::{REQUIRED, claims};
 use super::{placement, shortfall};
-use crate::checks::{SETTLE_SECONDS, claim, workload};
+use crate::checks::delays::SETTLE_SECONDS;
+use crate::checks::rollout::scale_to_fit;
+use crate::checks::{claim, rollout};
 use crate::finding::{Cause, Finding, Fix};
 use crate::fixes::{Edit, renames};
 use crate::snapshot::item::Item;
 use crate::text::{self, quoted_after};
 use crate::view::View;
 
-pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
 const PREFERRED: &str = "preferredDuringSchedulingIgnoredDuringExecution";
 
 pub(super) fn check<'a>(view: &View<'a>, pod: &'a Item) -> Option<Finding> {
@@ -44,7 +45,7 @@ fn explain<'a>(view: &View<'a>, pod: &'a Item, verdict: &str) -> Option<Finding>
             .into_iter()
             .any(says);
     let workload = view.workload(pod);
-    if (depends_on_pods && workload::is_making_room(view, workload)) || says("unbound immediate") {
+    if (depends_on_pods && rollout::is_making_room(view, workload)) || says("unbound immediate") {
         None
     } else if let Some(name) = quoted_after(verdict, "persistentvolumeclaim").filter(|_| says("not found")) {
         missing_claim(view, pod, name)
@@ -62,7 +63,7 @@ fn explain<'a>(view: &View<'a>, pod: &'a Item, verdict: &str) -> Option<Finding>
         let summary = "the anti-affinity of other pods keeps it from every suitable node";
         Some(
             Finding::new(Cause::PodAffinity, workload.reference(), summary)
-                .fixed_by(workload::stop_old_pod_first(view, workload)),
+                .fixed_by(rollout::stop_old_pod_first(view, workload)),
         )
     } else if says("topology spread") {
         Some(spread(view, pod, says("missing required label")))
@@ -85,10 +86,6 @@ fn explain<'a>(view: &View<'a>, pod: &'a Item, verdict: &str) -> Option<Finding>
             .trim_end_matches('.');
         Some(Finding::new(Cause::Unschedulable, workload.reference(), reason).fixed_by(fix))
     }
-}
-
-pub(super) fn claims<'a>(view: &View<'a>, pod: &'a Item) -> impl Iterator<Item = &'a Item> {
-    claim_names(pod.json()).filter_map(|name| view.get("PersistentVolumeClaim", &pod.namespace, &name).found())
 }
 
 fn gated<'a>(view: &View<'a>, pod: &'a Item) -> Option<Finding> {
@@ -191,7 +188,7 @@ fn pod_affinity<'a>(view: &View<'a>, pod: &'a Item, field: &str) -> Option<Findi
     let relaxed = items(rules, REQUIRED).map(|term| json!({"weight": 100, "podAffinityTerm": term}));
     let preferred: Value = items(rules, PREFERRED).cloned().chain(relaxed).collect();
     // Running replicas keep their own anti-affinity, so relaxing the template would not make room next to them.
-    let make_room = workload::stop_old_pod_first(view, workload).or_else(|| scale_to_fit(view, workload));
+    let make_room = rollout::stop_old_pod_first(view, workload).or_else(|| scale_to_fit(view, workload));
     let fix = make_room.filter(|_| is_anti).or_else(|| {
         view.change_spec(
             pod,
@@ -200,26 +197,6 @@ fn pod_affinity<'a>(view: &View<'a>, pod: &'a Item, field: &str) -> Option<Findi
         )
     });
     Some(Finding::new(Cause::PodAffinity, workload.reference(), summary).fixed_by(fix))
-}
-
-/// Returns a fix that keeps only as many replicas as have found a node.
-pub(super) fn scale_to_fit<'a>(view: &View<'a>, workload: &'a Item) -> Option<Fix> {
-    let placed = view
-        .pods_of(workload)
-        .iter()
-        .filter(|pod| pod.is_active() && !pod.node.is_empty())
-        .count();
-    let desired = usize::try_from(workload.spec()["replicas"].as_u64()?).ok()?;
-    (placed > 0 && placed < desired && workload::old_ready_pods(view, workload).is_empty()).then(|| {
-        Fix::new(
-            format!(
-                "Add a node, or run only the {} for which there is room.",
-                text::count(placed, "replica")
-            ),
-            view.scale(workload, placed),
-        )
-        .warn("With fewer replicas, the application tolerates fewer failures.")
-    })
 }
 
 fn spread<'a>(view: &View<'a>, pod: &'a Item, lacks_label: bool) -> Finding {
@@ -268,7 +245,7 @@ fn host_ports<'a>(view: &View<'a>, pod: &'a Item) -> Finding {
     let holders = placed
         .filter(|other| ports_of(other).any(|port| ports.contains(&port)))
         .take(3);
-    let fix = workload::stop_old_pod_first(view, workload)
+    let fix = rollout::stop_old_pod_first(view, workload)
         .or_else(|| scale_to_fit(view, workload))
         .or_else(|| {
             let fix = view.change_containers(

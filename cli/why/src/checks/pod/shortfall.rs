@@ -5,9 +5,9 @@ use trierarch_api::Quantity;
 use trierarch_api::quantity::Format;
 
 use super::container::Container;
-use super::scheduling::scale_to_fit;
 use crate::checks::quota::quantity;
-use crate::checks::workload;
+use crate::checks::rollout;
+use crate::checks::rollout::scale_to_fit;
 use crate::finding::{Cause, Finding, Fix};
 use crate::snapshot::item::Item;
 use crate::text::{self, between};
@@ -56,8 +56,8 @@ pub(super) fn check<'a>(view: &View<'a>, pod: &'a Item, verdict: &str) -> Findin
                 .iter()
                 .all(|short| request(old, short.resource) >= short.missing)
     };
-    let fix = workload::stop_old_pod_first(view, workload)
-        .filter(|_| workload::old_ready_pods(view, workload).iter().any(frees_enough))
+    let fix = rollout::stop_old_pod_first(view, workload)
+        .filter(|_| rollout::old_ready_pods(view, workload).iter().any(frees_enough))
         .or_else(|| scale_to_fit(view, workload))
         .or_else(|| lower_requests(view, pod, &shortfalls));
     Finding::new(Cause::InsufficientResource, workload.reference(), summary)
@@ -74,7 +74,7 @@ fn request(pod: &Item, resource: &str) -> Quantity {
 
 fn lower_requests<'a>(view: &View<'a>, pod: &'a Item, shortfalls: &[Shortfall<'_>]) -> Option<Fix> {
     // A rollout needs room for one more pod.
-    let pods = workload::desired(view.workload(pod)).max(1) + 1;
+    let pods = rollout::desired(view.workload(pod)).max(1) + 1;
     let fix = view.change_containers(
         pod,
         "Add a node with more room, or lower the requests so that all replicas fit.",

@@ -5,7 +5,7 @@ use trierarch_api::ingress::wildcard_of;
 use trierarch_api::json::{items, texts};
 
 use super::ingress::{rename, unverified};
-use crate::checks::SLOW_SECONDS;
+use crate::checks::delays::SLOW_SECONDS;
 use crate::finding::{Cause, Finding, Fix};
 use crate::snapshot::contents::Certificate;
 use crate::snapshot::item::Item;

@@ -9,8 +9,9 @@ use trierarch_api::ingress::{
 use trierarch_api::json::{items, or, str_field};
 
 use super::policy::{self, Clients};
-use super::{certificate, service};
-use crate::checks::{SETTLE_SECONDS, SLOW_SECONDS, node};
+use super::{certificate, selection};
+use crate::checks::delays::{SETTLE_SECONDS, SLOW_SECONDS};
+use crate::checks::node;
 use crate::finding::{Cause, Finding, Fix};
 use crate::fixes::renames;
 use crate::snapshot::item::Item;
@@ -141,7 +142,7 @@ fn check_backend(view: &View<'_>, item: &Item, pointer: &str, backend: &Value) -
     let wanted = backend["port"].get("name").unwrap_or(&backend["port"]["number"]);
     let ports = || items(service.spec(), "ports");
     if let Some(port) = ports().find(|port| port["port"] == *wanted || port["name"] == *wanted) {
-        let pod = *service::ready_pods(view, service)
+        let pod = *selection::ready_pods(view, service)
             .first()
             .filter(|_| ingress::is_ours(item.json()))?;
         return policy::check(view, service, pod, port, Clients::Proxy);

@@ -4,4 +4,5 @@ mod certificate;
 pub(crate) mod ingress;
 pub(super) mod policy;
 pub(super) mod ports;
+pub(crate) mod selection;
 pub(crate) mod service;

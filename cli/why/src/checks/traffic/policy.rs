@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use trierarch_api::LabelSelector;
 use trierarch_api::json::{items, str_field, texts};
 
-use super::ports;
-use super::service::{self, pod_labels, protocol, target};
+use super::selection::{pod_labels, protocol, target};
+use super::{ports, selection};
 use crate::finding::{Cause, Finding, Fix};
 use crate::snapshot::item::Item;
 use crate::text;
@@ -126,7 +126,7 @@ fn may_have_clients(view: &View<'_>, namespace: &str, peer: &Value) -> bool {
             view.select_pods(namespace, &selector)
                 .is_none_or(|pods| !pods.is_empty())
                 || view.admit_suspect().is_none()
-                || service::workloads(view, namespace)
+                || selection::workloads(view, namespace)
                     .iter()
                     .any(|workload| selector.matches_json(pod_labels(workload)))
         })

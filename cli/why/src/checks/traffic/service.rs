@@ -3,80 +3,21 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
-use trierarch_api::LabelSelector;
 use trierarch_api::address_range;
 use trierarch_api::json::{items, members, or, str_field};
 
 use super::policy;
 use super::ports::{self, Reach, is_declared};
-use crate::checks::{SETTLE_SECONDS, SLOW_SECONDS, grace_seconds, pod, workload};
+use super::selection::{pod_labels, protocol, ready_pods, selector, target, workloads};
+use crate::checks::delays::{SETTLE_SECONDS, SLOW_SECONDS, grace_seconds};
+use crate::checks::{pod, rollout, workload};
 use crate::finding::{Cause, Finding, Fix, Scope};
 use crate::snapshot::item::Item;
-use crate::snapshot::kinds::WORKLOADS;
 use crate::text;
 use crate::view::View;
 
 /// The maximum number of workloads and pods whose labels are compared with a selector that matches nothing.
 const COMPARED_MAX: usize = 1000;
-
-fn selector(service: &Item) -> Option<LabelSelector> {
-    let selector = LabelSelector::from_map(&service.spec()["selector"], true);
-    (!selector.is_nothing() && service.spec()["type"] != "ExternalName").then_some(selector)
-}
-
-/// Returns the workloads of a namespace that no other workload controls.
-pub(super) fn workloads<'a>(view: &View<'a>, namespace: &str) -> Vec<&'a Item> {
-    WORKLOADS
-        .into_iter()
-        .flat_map(|kind| view.each(kind, namespace))
-        .filter(|item| view.owner(item).is_none())
-        .collect()
-}
-
-pub(super) fn pod_labels(item: &Item) -> &Value {
-    &item.template()["metadata"]["labels"]
-}
-
-/// Returns the pods that a Service selects, and the workloads whose pods it would select.
-pub(crate) fn backends<'a>(view: &View<'a>, service: &Item) -> Vec<&'a Item> {
-    let Some(selector) = selector(service) else {
-        return Vec::new();
-    };
-    let selected = workloads(view, &service.namespace)
-        .into_iter()
-        .filter(|item| selector.matches_json(pod_labels(item)));
-    let controllers = selected
-        .flat_map(|item| view.family(item))
-        .filter(|item| item.kind != "Pod" || !item.is_active());
-    controllers
-        .chain(view.select_pods(&service.namespace, &selector).unwrap_or_default())
-        .collect()
-}
-
-/// Returns the ready pods of a Service, the newest first. That one shows where a rollout is heading.
-pub(super) fn ready_pods<'a>(view: &View<'a>, service: &Item) -> Vec<&'a Item> {
-    let mut pods = selector(service)
-        .and_then(|selector| view.select_pods(&service.namespace, &selector))
-        .unwrap_or_default();
-    pods.retain(|pod| pod.is_ready);
-    pods.sort_by_key(|pod| std::cmp::Reverse(&pod.created));
-    pods
-}
-
-/// Returns whether a Service selects its pods, and none of them is ready. Pods that cannot be read give `false`.
-pub(crate) fn lacks_ready_pods(view: &View<'_>, service: &Item) -> bool {
-    selector(service)
-        .and_then(|selector| view.select_pods(&service.namespace, &selector))
-        .is_some_and(|pods| !pods.iter().any(|pod| pod.is_ready))
-}
-
-pub(super) fn target(port: &Value) -> &Value {
-    port.get("targetPort").unwrap_or(&port["port"])
-}
-
-pub(super) fn protocol(port: &Value) -> &str {
-    or(str_field(port, "protocol"), "TCP")
-}
 
 pub(crate) fn check<'a>(view: &View<'a>, service: &'a Item) -> Vec<Finding> {
     let pods = ready_pods(view, service);
@@ -208,7 +149,7 @@ fn no_pods(view: &View<'_>, service: &Item) -> Option<Finding> {
     let workloads = workloads(view, namespace);
     // The checks of the workloads explain why they have no pods.
     let selected = workloads.iter().filter(|item| selector.matches_json(pod_labels(item)));
-    if let Some(largest) = selected.max_by_key(|item| workload::desired(item)) {
+    if let Some(largest) = selected.max_by_key(|item| rollout::desired(item)) {
         return (largest.spec()["replicas"] == 0 && matches!(view.scope, Scope::Object(_)))
             .then(|| workload::scaled_to_zero(view, largest));
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 
 use crate::kinds::field::Field;
-use crate::kinds::{scheduling_validate, volume_validate};
+use crate::kinds::{relative_path, scheduling_validate};
 use crate::values::json::{ensure_object, fill, has, items_mut, members, str_field};
 use crate::values::problem::{Path, Problems};
 
@@ -89,7 +89,7 @@ pub(crate) fn validate(pod: &Value, old: &Value, holder: &str, problems: &mut Pr
                 }
             }
             _ if key == POD_SECCOMP || key.starts_with(SECCOMP_PREFIX) => match text.strip_prefix("localhost/") {
-                Some(file) => volume_validate::local_path(file, &path.child(key), problems),
+                Some(file) => relative_path::local_path(file, &path.child(key), problems),
                 None if text == "docker/default" || profile(text).is_some() => {}
                 None => problems.invalid(&path.child(key), text, "must be a valid seccomp profile"),
             },

@@ -3,7 +3,7 @@
 //! Some errors have a path that is not the field's, such as `cephFS`, because Kubernetes reports them there.
 
 use crate::kinds::field::Field;
-use crate::kinds::volume_validate::{local_path, reject_backsteps};
+use crate::kinds::relative_path::{local_path, reject_backsteps};
 use crate::values::json::{flag, str_field};
 use crate::values::problem::{Path, Problems};
 use crate::values::{names, pattern};

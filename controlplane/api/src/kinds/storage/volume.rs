@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::source::{self, Holder};
 use crate::codec::decode::time_text;
 use crate::kinds::field::Field;
-use crate::kinds::{pod_warnings, scheduling_validate};
+use crate::kinds::{node_labels, scheduling_validate};
 use crate::model::rules::{RequestFacts, copy_field, keep_all_but_status};
 use crate::values::json::{at, count, ensure_object, has, items, items_mut, set, str_field, texts, unset};
 use crate::values::names;
@@ -227,7 +227,7 @@ fn is_same_selector(new: &Value, old: &Value) -> bool {
     let earlier = items_mut(&mut expected, "nodeSelectorTerms").flat_map(|term| items_mut(term, "matchExpressions"));
     let later = items(new, "nodeSelectorTerms").flat_map(|term| items(term, "matchExpressions"));
     for (earlier, later) in earlier.zip(later) {
-        if pod_warnings::node_label_successor(str_field(earlier, "key")) == Some(str_field(later, "key")) {
+        if node_labels::node_label_successor(str_field(earlier, "key")) == Some(str_field(later, "key")) {
             copy_field(earlier, later, "key");
         }
     }
@@ -255,7 +255,7 @@ pub(super) fn warnings(volume: &Value) -> Vec<String> {
         warnings.push(RECYCLE.to_owned());
     }
     for term in spec.items("nodeAffinity.required.nodeSelectorTerms") {
-        pod_warnings::warn_about_label_keys(term, &mut warnings);
+        node_labels::warn_about_label_keys(term, &mut warnings);
     }
     for (kind, deprecated, removed) in REMOVED.iter().filter(|(kind, ..)| spec.has(kind)) {
         let name = kind.replace("storageos", "storageOS");
