@@ -4,77 +4,28 @@
 //! Spec: Kubernetes API concepts, "Protobuf encoding" (magic number and `runtime.Unknown` envelope); protocol buffers,
 //! "Encoding" (wire format).
 
+mod error;
+mod message;
+mod wire;
+
 use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use serde_json::{Map, Number, Value};
+use serde_json::{Map, Value};
 
+pub use self::error::ProtobufError;
+use self::message::{DEPTH_MAX, decode_message, decode_string, parse_embedded_json};
+use self::wire::{Reader, Wire};
 use crate::codec::decode::budget::{Budget, Excess};
-use crate::codec::decode::{Unreadable, micro_time, time_text};
-use crate::model::schema::{Field, Schema, Type, named};
-use crate::model::status::ApiError;
+use crate::model::schema::{Schema, Type, named};
 
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
 /// The prefix of every body.
 const MAGIC: &[u8; 4] = b"k8s\0";
 /// The envelope's fields 3 and 4, both empty.
 const ENVELOPE_TAIL: &[u8] = &[3 << 3 | 2, 0, 4 << 3 | 2, 0];
-/// The maximum nesting depth of messages. Deeper bodies are rejected to prevent a stack overflow.
-const DEPTH_MAX: u32 = 64;
-
-/// An error from decoding a protobuf body.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ProtobufError {
-    /// The body does not start with the magic number.
-    #[error("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")]
-    Magic,
-    /// The input ends early or contains a wrong length.
-    #[error("proto: unexpected end of message")]
-    Truncated,
-    /// A field's wire type does not match its schema.
-    #[error("proto: wrong wireType = {wire} for field {field}")]
-    WireType {
-        /// The field's JSON name.
-        field: String,
-        /// The wire type that was received.
-        wire: u8,
-    },
-    /// A string is not valid UTF-8.
-    #[error("proto: field {0} contains invalid UTF-8")]
-    Utf8(String),
-    /// The envelope names an unknown kind.
-    #[error("no kind {kind:?} is registered for version {api_version:?}")]
-    Unknown {
-        /// `apiVersion` of the envelope.
-        api_version: String,
-        /// `kind` of the envelope.
-        kind: String,
-    },
-    /// The message is nested too deeply.
-    #[error("proto: message is nested more than {DEPTH_MAX} levels deep")]
-    Depth,
-    /// The decoded values exceed the decoding budget.
-    #[error("proto: {0}")]
-    Excess(Excess),
-}
-
-impl From<Excess> for ProtobufError {
-    fn from(excess: Excess) -> Self {
-        Self::Excess(excess)
-    }
-}
-
-impl ProtobufError {
-    /// Converts the error to an API error: 413 if the body is too large, otherwise the 400 error that `refuse` builds.
-    pub fn refuse(&self, refuse: impl FnOnce(&str) -> ApiError) -> ApiError {
-        match self {
-            Self::Excess(excess) => Unreadable::Excess(*excess).refuse(refuse),
-            other => refuse(&other.to_string()),
-        }
-    }
-}
 
 /// The contents of the `runtime.Unknown` envelope.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -87,78 +38,6 @@ pub struct Envelope<'a> {
     pub raw: &'a [u8],
     /// The media type of `raw`, if it is not protobuf.
     pub content_type: String,
-}
-
-/// The value of one field in wire format.
-enum Wire<'a> {
-    Varint(u64),
-    Fixed64([u8; 8]),
-    Bytes(&'a [u8]),
-    Fixed32,
-}
-
-impl Wire<'_> {
-    const fn number(&self) -> u8 {
-        match self {
-            Self::Varint(_) => 0,
-            Self::Fixed64(_) => 1,
-            Self::Bytes(_) => 2,
-            Self::Fixed32 => 5,
-        }
-    }
-}
-
-struct Reader<'a>(&'a [u8]);
-
-impl<'a> Reader<'a> {
-    fn varint(&mut self) -> Result<u64, ProtobufError> {
-        let mut value = 0;
-        for shift in (0..64).step_by(7) {
-            let (&byte, rest) = self.0.split_first().ok_or(ProtobufError::Truncated)?;
-            self.0 = rest;
-            value |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok(value);
-            }
-        }
-        Err(ProtobufError::Truncated)
-    }
-
-    fn take(&mut self, length: u64) -> Result<&'a [u8], ProtobufError> {
-        let length = usize::try_from(length).map_err(|_too_long| ProtobufError::Truncated)?;
-        let (taken, rest) = self.0.split_at_checked(length).ok_or(ProtobufError::Truncated)?;
-        self.0 = rest;
-        Ok(taken)
-    }
-
-    fn array<const N: usize>(&mut self) -> Result<[u8; N], ProtobufError> {
-        let (taken, rest) = self.0.split_first_chunk::<N>().ok_or(ProtobufError::Truncated)?;
-        self.0 = rest;
-        Ok(*taken)
-    }
-
-    /// Reads the next field's number and value. Returns `None` at the end of the input.
-    fn field(&mut self) -> Result<Option<(u64, Wire<'a>)>, ProtobufError> {
-        if self.0.is_empty() {
-            return Ok(None);
-        }
-        let tag = self.varint()?;
-        let wire = match tag & 7 {
-            0 => Wire::Varint(self.varint()?),
-            1 => Wire::Fixed64(self.array()?),
-            2 => {
-                let length = self.varint()?;
-                Wire::Bytes(self.take(length)?)
-            }
-            5 => {
-                // No Kubernetes type has a field of this wire type, so skip it.
-                self.array::<4>()?;
-                Wire::Fixed32
-            }
-            _ => return Err(ProtobufError::Truncated),
-        };
-        Ok(Some((tag >> 3, wire)))
-    }
 }
 
 /// Parses the envelope of a body.
@@ -193,10 +72,6 @@ pub fn open(body: &[u8]) -> Result<Envelope<'_>, ProtobufError> {
         }
     }
     Ok(envelope)
-}
-
-fn decode_string(bytes: &[u8], field: &str) -> Result<String, ProtobufError> {
-    String::from_utf8(bytes.to_vec()).map_err(|_invalid| ProtobufError::Utf8(field.to_owned()))
 }
 
 /// Decodes a complete body to JSON. The schema is looked up from the envelope, which names either an API kind or a kind
@@ -243,255 +118,6 @@ pub fn decode(body: &[u8], schema: &Schema) -> Result<Value, ProtobufError> {
     Ok(Value::Object(object))
 }
 
-fn decode_message(
-    bytes: &[u8],
-    schema: &Schema,
-    depth: u32,
-    budget: &mut Budget,
-) -> Result<Map<String, Value>, ProtobufError> {
-    let mut object = Map::new();
-    decode_fields(
-        bytes,
-        schema,
-        &mut object,
-        depth.checked_sub(1).ok_or(ProtobufError::Depth)?,
-        budget,
-    )?;
-    for field in &schema.fields {
-        // Go encodes the zero values of non-pointer fields in protobuf, but omits them from JSON if they are
-        // `omitempty`.
-        if field.omit_empty && !field.pointer && object.get(field.name.as_ref()).is_some_and(is_zero) {
-            object.remove(field.name.as_ref());
-        }
-    }
-    Ok(object)
-}
-
-/// Reads the fields of a message, or of a struct inlined into it, into the same JSON object.
-fn decode_fields(
-    bytes: &[u8],
-    schema: &Schema,
-    object: &mut Map<String, Value>,
-    depth: u32,
-    budget: &mut Budget,
-) -> Result<(), ProtobufError> {
-    let mut reader = Reader(bytes);
-    while let Some((number, wire)) = reader.field()? {
-        let field = schema
-            .fields
-            .iter()
-            .find(|field| field.inlined.is_none() && u64::from(field.number) == number);
-        if let Some(field) = field {
-            decode_field(wire, field, object, depth, budget)?;
-            continue;
-        }
-        let inner = schema
-            .inlined
-            .iter()
-            .find(|(_, field_number)| u64::from(*field_number) == number && number > 0)
-            .and_then(|(name, _)| named(name));
-        if let (Some(inner), Wire::Bytes(bytes)) = (inner, wire) {
-            decode_fields(
-                bytes,
-                &inner,
-                object,
-                depth.checked_sub(1).ok_or(ProtobufError::Depth)?,
-                budget,
-            )?;
-        }
-    }
-    Ok(())
-}
-
-fn decode_field(
-    wire: Wire<'_>,
-    field: &Field,
-    object: &mut Map<String, Value>,
-    depth: u32,
-    budget: &mut Budget,
-) -> Result<(), ProtobufError> {
-    let name = field.name.as_ref();
-    if !object.contains_key(name) {
-        budget.member(object.len(), name)?;
-    }
-    match (&field.kind, field.kind.base()) {
-        // A named list type is encoded as a message with an `items` field.
-        (Type::Named(_), Type::List(item)) => {
-            let Wire::Bytes(bytes) = wire else {
-                return Err(wire_type_error(name, &wire));
-            };
-            object.insert(name.to_owned(), decode_items(bytes, item, name, depth, budget)?);
-        }
-        (_, Type::List(item)) => {
-            let entry = object
-                .entry(name.to_owned())
-                .or_insert_with(|| Value::Array(Vec::new()));
-            if let Value::Array(list) = entry {
-                match (wire, item.base()) {
-                    // Repeated numbers may use the packed encoding.
-                    (Wire::Bytes(bytes), Type::Int32 | Type::Int64 | Type::Bool) => {
-                        let mut reader = Reader(bytes);
-                        while !reader.0.is_empty() {
-                            budget.item()?;
-                            list.push(decode_single(
-                                Wire::Varint(reader.varint()?),
-                                item,
-                                name,
-                                depth,
-                                budget,
-                            )?);
-                        }
-                    }
-                    (wire, _) => {
-                        budget.item()?;
-                        list.push(decode_single(wire, item, name, depth, budget)?);
-                    }
-                }
-            }
-        }
-        (_, Type::Map(inner)) => {
-            let Wire::Bytes(bytes) = wire else {
-                return Err(wire_type_error(name, &wire));
-            };
-            let entry = object
-                .entry(name.to_owned())
-                .or_insert_with(|| Value::Object(Map::new()));
-            let (mut key, mut content) = (String::new(), None);
-            let mut reader = Reader(bytes);
-            while let Some((number, wire)) = reader.field()? {
-                match (number, wire) {
-                    (1, Wire::Bytes(bytes)) => key = decode_string(bytes, name)?,
-                    (2, wire) => content = Some(decode_single(wire, inner, name, depth, budget)?),
-                    _ => {}
-                }
-            }
-            if let Value::Object(map) = entry {
-                budget.member(map.len(), &key)?;
-                map.insert(key, content.unwrap_or_else(|| zero_value(inner)));
-            }
-        }
-        _ => {
-            let content = decode_single(wire, &field.kind, name, depth, budget)?;
-            // An empty `Time` means that the field is unset.
-            if !content.is_null() {
-                object.insert(name.to_owned(), content);
-            }
-        }
-    }
-    Ok(())
-}
-
-fn wire_type_error(field: &str, wire: &Wire<'_>) -> ProtobufError {
-    ProtobufError::WireType {
-        field: field.to_owned(),
-        wire: wire.number(),
-    }
-}
-
-fn decode_items(
-    bytes: &[u8],
-    item: &Type,
-    name: &str,
-    depth: u32,
-    budget: &mut Budget,
-) -> Result<Value, ProtobufError> {
-    let depth = depth.checked_sub(1).ok_or(ProtobufError::Depth)?;
-    let mut list = Vec::new();
-    let mut reader = Reader(bytes);
-    while let Some((number, wire)) = reader.field()? {
-        if number == 1 {
-            budget.item()?;
-            list.push(decode_single(wire, item, name, depth, budget)?);
-        }
-    }
-    Ok(Value::Array(list))
-}
-
-/// Decodes one value that is neither a plain list nor a plain map.
-fn decode_single(
-    wire: Wire<'_>,
-    kind: &Type,
-    name: &str,
-    depth: u32,
-    budget: &mut Budget,
-) -> Result<Value, ProtobufError> {
-    if let (Type::Named(_), Type::List(item), Wire::Bytes(bytes)) = (kind, kind.base(), &wire) {
-        return decode_items(bytes, item, name, depth, budget);
-    }
-    Ok(match (kind.base(), wire) {
-        (Type::String, Wire::Bytes(bytes)) => Value::String(decode_string(bytes, name)?),
-        (Type::Bytes, Wire::Bytes(bytes)) => Value::String(STANDARD.encode(bytes)),
-        (Type::Bool, Wire::Varint(number)) => Value::Bool(number != 0),
-        (Type::Int32 | Type::Int64, Wire::Varint(number)) => Value::from(number.cast_signed()),
-        (Type::Float64, Wire::Fixed64(bytes)) => {
-            Number::from_f64(f64::from_le_bytes(bytes)).map_or(Value::Null, Value::Number)
-        }
-        (Type::Quantity, Wire::Bytes(bytes)) => Value::String(first_text(bytes, 1, name)?),
-        (Type::IntOrString, Wire::Bytes(bytes)) => int_or_string(bytes, name)?,
-        (Type::Time, Wire::Bytes(bytes)) => {
-            decode_time(bytes)?.map_or(Value::Null, |time| Value::String(time_text(time)))
-        }
-        (Type::MicroTime, Wire::Bytes(bytes)) => {
-            decode_time(bytes)?.map_or(Value::Null, |time| Value::String(micro_time(time)))
-        }
-        (Type::Duration, Wire::Bytes(bytes)) => {
-            Value::String(format_duration(last_varint(bytes, 1)?.unwrap_or(0).cast_signed()))
-        }
-        (Type::Any, Wire::Bytes(bytes)) => decode_raw_json(bytes, budget)?,
-        // A `JSONSchemaPropsOrBool` with only `allows` and no schema.
-        (Type::Struct(reference), Wire::Bytes([8, allows]))
-            if reference.schema().accepts_alternative(&Value::Bool(true)) =>
-        {
-            Value::Bool(*allows != 0)
-        }
-        (Type::Struct(reference), Wire::Bytes(bytes)) => {
-            Value::Object(decode_message(bytes, reference.schema(), depth, budget)?)
-        }
-        (_, wire) => return Err(wire_type_error(name, &wire)),
-    })
-}
-
-/// Returns the last varint with field number `wanted` in a message.
-fn last_varint(bytes: &[u8], wanted: u64) -> Result<Option<u64>, ProtobufError> {
-    let mut found = None;
-    let mut reader = Reader(bytes);
-    while let Some((number, wire)) = reader.field()? {
-        if let (true, Wire::Varint(value)) = (number == wanted, wire) {
-            found = Some(value);
-        }
-    }
-    Ok(found)
-}
-
-fn first_text(bytes: &[u8], wanted: u64, name: &str) -> Result<String, ProtobufError> {
-    let mut reader = Reader(bytes);
-    while let Some((number, wire)) = reader.field()? {
-        if let (true, Wire::Bytes(bytes)) = (number == wanted, wire) {
-            return decode_string(bytes, name);
-        }
-    }
-    Ok(String::new())
-}
-
-/// Spec: apimachinery `intstr`: `type` (0 for integer, 1 for string), `intVal`, `strVal`.
-fn int_or_string(bytes: &[u8], name: &str) -> Result<Value, ProtobufError> {
-    Ok(if last_varint(bytes, 1)? == Some(1) {
-        Value::String(first_text(bytes, 3, name)?)
-    } else {
-        Value::from(last_varint(bytes, 2)?.unwrap_or(0).cast_signed())
-    })
-}
-
-/// Decodes `seconds` and `nanos`. Returns `None` for an empty message, which is Go's zero time.
-fn decode_time(bytes: &[u8]) -> Result<Option<Timestamp>, ProtobufError> {
-    if bytes.is_empty() {
-        return Ok(None);
-    }
-    let seconds = last_varint(bytes, 1)?.unwrap_or(0).cast_signed();
-    let nanos = i32::try_from(last_varint(bytes, 2)?.unwrap_or(0).cast_signed()).unwrap_or(0);
-    Ok(Timestamp::new(seconds, nanos).ok())
-}
-
 /// Formats nanoseconds like a Go duration: `1h0m0s`, `1.5s`, `2ms`.
 fn format_duration(nanos: i64) -> String {
     let sign = if nanos < 0 { "-" } else { "" };
@@ -521,48 +147,6 @@ fn fraction(value: u64, divisor: u64) -> String {
     }
     let text = format!("{}.{:0digits$}", value / divisor, value % divisor);
     text.trim_end_matches('0').to_owned()
-}
-
-/// Decodes `runtime.RawExtension`, `FieldsV1` and similar types, whose first field contains JSON.
-fn decode_raw_json(bytes: &[u8], budget: &mut Budget) -> Result<Value, ProtobufError> {
-    let mut reader = Reader(bytes);
-    while let Some((number, wire)) = reader.field()? {
-        if let (1, Wire::Bytes(text)) = (number, wire) {
-            return Ok(parse_embedded_json(text, budget)?.unwrap_or(Value::Null));
-        }
-    }
-    Ok(Value::Object(Map::new()))
-}
-
-/// Parses JSON embedded in a message. Returns `None` if it is not valid JSON.
-fn parse_embedded_json(text: &[u8], budget: &mut Budget) -> Result<Option<Value>, ProtobufError> {
-    match crate::codec::decode::json_within(text, budget) {
-        Ok((value, _)) => Ok(Some(value)),
-        Err(Unreadable::Excess(excess)) => Err(ProtobufError::Excess(excess)),
-        Err(Unreadable::Syntax(_)) => Ok(None),
-    }
-}
-
-fn zero_value(kind: &Type) -> Value {
-    match kind.base() {
-        Type::Bool => Value::Bool(false),
-        Type::Int32 | Type::Int64 | Type::IntOrString | Type::Float64 => Value::from(0),
-        Type::List(_) => Value::Array(Vec::new()),
-        Type::Map(_) | Type::Struct(_) | Type::Any => Value::Object(Map::new()),
-        Type::Quantity => Value::from("0"),
-        _ => Value::from(""),
-    }
-}
-
-fn is_zero(value: &Value) -> bool {
-    match value {
-        Value::Null => true,
-        Value::Bool(flag) => !flag,
-        Value::Number(number) => number.as_f64() == Some(0.0),
-        Value::String(text) => text.is_empty(),
-        Value::Array(list) => list.is_empty(),
-        Value::Object(map) => map.is_empty(),
-    }
 }
 
 /// Encodes an object as a complete body, using its `apiVersion` and `kind`. Returns `None` if the kind has no built-in
