@@ -126,7 +126,7 @@ pub(super) fn scale_to_fit<'a>(view: &View<'a>, workload: &'a Item) -> Option<Fi
         .filter(|pod| pod.is_active() && !pod.node.is_empty())
         .count();
     let desired = usize::try_from(workload.spec()["replicas"].as_u64()?).ok()?;
-    (placed > 0 && placed < desired && rollout::old_ready_pods(view, workload).is_empty()).then(|| {
+    (placed > 0 && placed < desired && old_ready_pods(view, workload).is_empty()).then(|| {
         Fix::new(
             format!(
                 "Add a node, or run only the {} for which there is room.",

@@ -3,7 +3,7 @@
 use super::field::Field;
 
 /// Deprecated node labels: the label, the version that deprecated it, and its replacement.
-pub(super) const DEPRECATED_LABELS: [(&str, &str, &str); 5] = [
+const DEPRECATED_LABELS: [(&str, &str, &str); 5] = [
     ("beta.kubernetes.io/arch", "1.14", "kubernetes.io/arch"),
     ("beta.kubernetes.io/os", "1.14", "kubernetes.io/os"),
     (
@@ -40,4 +40,19 @@ pub(super) fn warn_about_label_keys(selector: Field<'_, '_>, warnings: &mut Vec<
 
 pub(super) fn warn_about_node_label(key: Field<'_, '_>, warnings: &mut Vec<String>) {
     warnings.extend(node_label_deprecation(key.text()).map(|why| format!("{}: {} is {why}", key.path(), key.text())));
+}
+
+/// Returns what to tell a user who selects nodes by a deprecated label.
+pub(super) fn node_label_deprecation(label: &str) -> Option<String> {
+    Some(match label {
+        "app.kubernetes.io/created-by" => "deprecated since v1.9".to_owned(),
+        "scheduler.alpha.kubernetes.io/preferAvoidPods" => {
+            "deprecated since v1.22; use Taints and Tolerations instead".to_owned()
+        }
+        "node-role.kubernetes.io/master" => r#"use "node-role.kubernetes.io/control-plane" instead"#.to_owned(),
+        _ => {
+            let (_, since, new) = DEPRECATED_LABELS.iter().find(|(old, ..)| *old == label)?;
+            format!("deprecated since v{since}; use {new:?} instead")
+        }
+    })
 }

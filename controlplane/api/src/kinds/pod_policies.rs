@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::field::{Field, validate_conditions};
 use super::row::{CREATED_COLUMN, SELECTOR, STATUS, cells, cluster, namespaced, text_or};
-use super::{limit_range, pod, pod_warnings, scheduling_validate};
+use super::{limit_range, node_labels, pod, scheduling_validate};
 
 use crate::model::kind::Kind;
 use crate::model::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, Rules};
@@ -79,7 +79,7 @@ const RUNTIME_CLASS: Rules = Rules {
     validate: validate_runtime_class,
     warnings: |class| {
         let messages = members(&class["scheduling"], "nodeSelector")
-            .filter_map(|(label, _)| pod_warnings::node_label_deprecation(label));
+            .filter_map(|(label, _)| node_labels::node_label_deprecation(label));
         messages.map(|why| format!("scheduling.nodeSelector: {why}")).collect()
     },
     warns_on_every_update: true,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::Value;
 
 use super::field::Field;
-use super::node_labels::{DEPRECATED_LABELS, warn_about_node_label};
+use super::node_labels::{node_label_deprecation, warn_about_node_label};
 use super::pod::{annotations, volume_warnings};
 use super::scheduling_validate::{PREFERRED, REQUIRED};
 use crate::values::json::{has, number, str_field};
@@ -120,21 +120,6 @@ fn for_pod(pod: &Value, root: &Path) -> Vec<String> {
     }
     warn_about_app_armor(spec.value, &spec.path(), &mut warnings);
     warnings
-}
-
-/// Returns what to tell a user who selects nodes by a deprecated label.
-pub(super) fn node_label_deprecation(label: &str) -> Option<String> {
-    Some(match label {
-        "app.kubernetes.io/created-by" => "deprecated since v1.9".to_owned(),
-        "scheduler.alpha.kubernetes.io/preferAvoidPods" => {
-            "deprecated since v1.22; use Taints and Tolerations instead".to_owned()
-        }
-        "node-role.kubernetes.io/master" => r#"use "node-role.kubernetes.io/control-plane" instead"#.to_owned(),
-        _ => {
-            let (_, since, new) = DEPRECATED_LABELS.iter().find(|(old, ..)| *old == label)?;
-            format!("deprecated since v{since}; use {new:?} instead")
-        }
-    })
 }
 
 fn warn_about_null_selector(term: Field<'_, '_>, warnings: &mut Vec<String>) {

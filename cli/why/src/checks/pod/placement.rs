@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 use trierarch_api::json::{flag, items, members, str_field, texts};
 use trierarch_api::placement::tolerates;
 use trierarch_api::selector::{Operator, Requirement};
+use trierarch_api::volumes::claim_names;
 
 use crate::checks::node;
 use crate::finding::{Cause, Finding, Fix};
@@ -13,7 +14,6 @@ use crate::fixes::renames;
 use crate::snapshot::item::Item;
 use crate::text;
 use crate::view::View;
-use trierarch_api::volumes::claim_names;
 
 /// The prefix of the taints that follow from a node's conditions. Tolerating them is not a fix.
 const AUTOMATIC_TAINTS: &str = "node.kubernetes.io/";

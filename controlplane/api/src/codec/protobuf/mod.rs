@@ -13,12 +13,12 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 pub use self::error::ProtobufError;
 use self::message::{DEPTH_MAX, decode_message, decode_string, parse_embedded_json};
 use self::wire::{Reader, Wire};
-use crate::codec::decode::budget::{Budget, Excess};
+use crate::codec::decode::budget::Budget;
 use crate::model::schema::{Schema, Type, named};
 
 pub const MEDIA_TYPE: &str = "application/vnd.kubernetes.protobuf";
@@ -409,9 +409,10 @@ fn parse_duration(text: &str) -> i64 {
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Map, json};
 
     use super::*;
+    use crate::codec::decode::budget::Excess;
 
     fn round_trip(name: &str, object: &Value) {
         let schema = named(name).expect("the table has it");

@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::source::require;
 use crate::kinds::field::Field;
-use crate::kinds::pod_warnings;
+use crate::kinds::node_labels;
 use crate::values::json::{count, has, set};
 use crate::values::names;
 use crate::values::problem::{Path, Problems};
@@ -95,7 +95,7 @@ pub(super) fn warnings(class: &Value) -> Vec<String> {
         for expression in term.items("matchLabelExpressions") {
             let key = expression.get("key");
             warnings
-                .extend(pod_warnings::node_label_deprecation(key.text()).map(|why| format!("{}: {why}", key.path())));
+                .extend(node_labels::node_label_deprecation(key.text()).map(|why| format!("{}: {why}", key.path())));
         }
     }
     warnings

@@ -8,7 +8,7 @@ use super::class::check_map_size;
 use super::source::{check_driver_name, require};
 use super::volume;
 use crate::kinds::field::Field;
-use crate::kinds::{node_labels, pod_warnings, scheduling_validate};
+use crate::kinds::{node_labels, scheduling_validate};
 use crate::model::rules::{RequestFacts, bump_generation, copy_field, keep_all_but_status, keep_status};
 use crate::values::json::{by_name, count, ensure_object, has, items, items_mut, members, set, str_field, texts};
 use crate::values::names;
@@ -157,7 +157,7 @@ pub(super) fn capacity_warnings(object: &Value) -> Vec<String> {
     node_labels::warn_about_label_keys(Field::of(object, "nodeTopology"), &mut warnings);
     for (label, _) in members(&object["nodeTopology"], "matchLabels") {
         warnings.extend(
-            pod_warnings::node_label_deprecation(label).map(|why| format!("nodeTopology.matchLabels.{label}: {why}")),
+            node_labels::node_label_deprecation(label).map(|why| format!("nodeTopology.matchLabels.{label}: {why}")),
         );
     }
     warnings
