@@ -8,49 +8,34 @@
 //! By design, this crate runs no daemon, mounts nothing except a build's own overlays, does not depend on Kubernetes,
 //! and supports only gzip and zstd as layer compression.
 
-mod auth;
-mod bounds;
+mod archive;
 pub mod build;
+mod cleanup;
+mod client;
 mod clock;
-mod compression;
-mod credential_helper;
-mod credentials;
 mod deprecated;
-mod digest;
-mod disk_space;
-mod download;
 mod error;
-mod export;
-mod fetch;
 mod file_lock;
-mod free_space;
-mod gc;
 mod image;
-mod import;
-mod import_folder;
 mod layers;
 mod lease;
-mod login;
-mod oci_json;
-mod platform;
+mod model;
 mod progress;
 mod proxies;
-mod pull;
-mod push;
-mod reference;
 mod referrers;
-mod registries;
 pub mod registry;
-mod remote;
-mod removal;
-mod send;
-mod sparse;
 mod store;
 #[cfg(test)]
 mod testing;
-pub mod to_remove;
-mod tree;
-mod unpack;
+
+// The folders only group the files. Their modules are used through these paths.
+use self::archive::{bounds, compression, export, import, import_folder, sparse, tree, unpack};
+pub use self::cleanup::to_remove;
+use self::cleanup::{disk_space, free_space, gc, removal};
+use self::client::{
+    auth, credential_helper, credentials, download, fetch, login, pull, push, registries, remote, send,
+};
+use self::model::{digest, oci_json, platform, reference};
 
 pub use auth::Auth;
 pub use compression::Compression;

@@ -1,0 +1,13 @@
+//! The registry client: credentials, endpoints, and the requests that pull and push images.
+
+pub(crate) mod auth;
+pub(crate) mod credential_helper;
+pub(crate) mod credentials;
+pub(crate) mod download;
+pub(crate) mod fetch;
+pub(crate) mod login;
+pub(crate) mod pull;
+pub(crate) mod push;
+pub(crate) mod registries;
+pub(crate) mod remote;
+pub(crate) mod send;
