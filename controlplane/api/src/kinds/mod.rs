@@ -2,51 +2,43 @@
 
 use crate::model::kind::{GroupResource, Kind, Subresource, Verb};
 
-pub mod access_review;
+mod access;
 pub(crate) mod admission;
 pub mod autoscaler;
 mod batch;
 pub mod certificates;
-mod component_status;
+mod cluster;
 pub mod config_map;
-mod container_validate;
 pub mod csr;
 mod devices;
-pub mod endpoint_slice;
-pub mod endpoints;
-pub mod event;
-mod extensions;
 mod field;
 pub mod flow_control;
 pub mod gated;
-pub mod lease;
-mod limit_range;
-pub mod namespace;
 pub(crate) mod networking;
-pub mod node;
-mod node_labels;
-mod node_validate;
 pub mod pod;
-pub mod pod_policies;
-mod pod_spec;
-mod pod_validate;
-pub(crate) mod pod_warnings;
-pub mod rbac;
+mod pod_template;
+mod policies;
 mod relative_path;
-mod resource_names;
-pub mod resource_quota;
 mod row;
-mod scheduling_validate;
 pub mod secret;
-pub mod service;
-pub mod service_account;
-mod service_families;
-mod service_validate;
-mod sets;
+mod services;
 pub(crate) mod storage;
-mod storage_migration;
-mod volume_validate;
-pub mod workload;
+mod workloads;
+
+// The folders only group the files. Their modules are used through these paths.
+pub use self::access::{access_review, rbac, service_account};
+use self::cluster::{component_status, extensions, node_labels, node_validate, storage_migration};
+pub use self::cluster::{event, lease, namespace, node};
+pub(crate) use self::pod_template::pod_warnings;
+use self::pod_template::{
+    container_validate, pod_spec, pod_validate, resource_names, scheduling_validate, volume_validate,
+};
+use self::policies::limit_range;
+pub use self::policies::{pod_policies, resource_quota};
+pub use self::services::{endpoint_slice, endpoints, service};
+use self::services::{service_families, service_validate};
+use self::workloads::sets;
+pub use self::workloads::workload;
 
 pub use crate::deprecated::kinds::*;
 pub use crate::values::age::name_and_age;
