@@ -20,19 +20,11 @@ pub mod command;
 mod deprecated;
 pub mod store;
 
-mod columns;
 mod config;
 mod core;
-mod damage;
-mod db_headers;
-mod erase;
-mod format;
 mod idle_memory;
-mod keys;
 mod open;
 mod raft_types;
-mod records;
-mod shared_bytes;
 mod status;
 mod types;
 
@@ -43,18 +35,20 @@ mod replication;
 mod runtime;
 mod state;
 
-pub mod backup;
-mod disk;
-mod disk_reserve;
-mod disk_space;
+mod encoding;
 pub mod events;
 pub mod experiment;
 #[cfg(feature = "planted")]
 pub mod planted;
-pub mod recover;
-pub mod restore;
+mod recovery;
 pub mod statistics;
-pub mod untrusted;
+mod storage;
+
+// The folders only group the files. Their modules are used through these paths.
+pub use self::encoding::untrusted;
+use self::encoding::{format, records, shared_bytes};
+pub use self::recovery::{backup, recover, restore};
+use self::storage::{columns, damage, db_headers, disk, disk_reserve, disk_space, erase, keys};
 
 pub use command::{Cause, Durability, Guard, Key, NodeId, Op, Priority, Refusal, Revision, Term, Txn, TxnId};
 pub use config::{PeerTls, StoreConfig};
