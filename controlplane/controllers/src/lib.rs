@@ -12,16 +12,10 @@ use std::sync::Arc;
 
 use jiff::Timestamp;
 
-pub mod action;
 mod api_services;
 mod attachments;
 pub mod autoscaler;
-mod cached_snapshot;
 mod certificates;
-mod children;
-pub mod clock;
-pub mod cluster;
-mod conditions;
 mod cron_job;
 mod daemon_set;
 pub mod definitions;
@@ -33,53 +27,46 @@ pub mod endpoint_slice;
 pub mod endpoint_slice_mirroring;
 pub mod endpoints;
 pub mod event_ttl;
-pub mod events;
 pub mod extension_objects;
 mod failover;
 #[cfg(any(test, feature = "fake"))]
 pub mod fake;
 pub mod floating_addresses;
 mod flow_control;
+mod framework;
 pub mod garbage_collector;
 mod gateway;
-mod history;
-mod index;
 mod job;
-mod keys;
-pub mod manager;
-mod names;
 pub mod namespace;
 mod node_addresses;
-mod node_facts;
 pub mod node_ipam;
 pub mod node_lifecycle;
+mod objects;
 #[cfg(test)]
 mod outage_simulation;
-pub mod perform;
-mod pod_facts;
 pub mod pod_gc;
 mod policy_status;
 pub mod replica_set;
 pub mod resource_quota;
-pub mod resources;
 pub mod role_aggregation;
 pub mod root_ca;
-pub mod runner;
-mod scalable;
 mod scale_to_zero;
 pub mod service_account;
 mod service_cidr;
-mod service_pods;
 mod stateful_set;
 mod storage_migration;
 pub mod taint_eviction;
 #[cfg(test)]
 mod tests;
-mod throttle;
 mod volumes;
-pub mod work_queue;
 #[cfg(test)]
 mod world;
+
+// The folders only group the files. Their modules are used through these paths.
+pub use self::framework::{action, clock, cluster, events, manager, perform, runner, work_queue};
+use self::framework::{cached_snapshot, index, throttle};
+pub use self::objects::resources;
+use self::objects::{children, conditions, history, keys, names, node_facts, pod_facts, scalable, service_pods};
 
 pub use action::{Action, Plan, Report};
 pub use clock::Clock;
