@@ -8,29 +8,27 @@
 //! [`filters`] and [`scores`].
 
 pub mod actor;
-mod budgets;
+mod cache;
 pub mod cluster;
 pub mod core;
 mod deprecated;
 pub mod filters;
-mod label_index;
 mod metrics;
-mod nominations;
 pub mod place;
-mod placed_labels;
 pub mod pod;
 pub mod preempt;
 pub mod queue;
 pub mod resources;
 pub mod scores;
 mod shortfall;
-pub mod snapshot;
 #[cfg(test)]
 mod tests;
-mod topology;
-mod volume_limits;
 mod volumes;
 mod writers;
+
+// The folders only group the files. Their modules are used through these paths.
+pub use self::cache::snapshot;
+use self::cache::{budgets, label_index, nominations, placed_labels, topology, volume_limits};
 
 pub use core::{Config, Core, Effect};
 

@@ -1,0 +1,9 @@
+//! The scheduler's view of the cluster: nodes, placed pods, and the indexes over them.
+
+pub(crate) mod budgets;
+pub(crate) mod label_index;
+pub(crate) mod nominations;
+pub(crate) mod placed_labels;
+pub mod snapshot;
+pub(crate) mod topology;
+pub(crate) mod volume_limits;
