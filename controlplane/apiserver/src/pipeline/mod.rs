@@ -5,7 +5,6 @@
 
 pub mod admit;
 pub(crate) mod attempt;
-mod certificates;
 pub mod commit;
 pub mod convert;
 pub mod decode;
@@ -14,19 +13,19 @@ pub(crate) mod evaluation;
 mod inherited;
 pub(crate) mod manager_versions;
 pub mod metadata;
-pub mod node_restriction;
-pub mod pod_admission;
+mod plugins;
 pub(crate) mod priority;
-pub mod quota;
-pub(crate) mod quota_queues;
 mod ratchet;
 pub(crate) mod review;
-pub mod role_escalation;
 pub(crate) mod scale;
-pub mod service_ip;
 pub mod validate;
 pub(crate) mod warnings;
 pub(crate) mod write_snapshot;
+
+// The folders only group the files. Their modules are used through these paths.
+use self::plugins::certificates;
+pub(crate) use self::plugins::quota_queues;
+pub use self::plugins::{node_restriction, pod_admission, quota, role_escalation, service_ip};
 
 use std::sync::Arc;
 

@@ -16,7 +16,7 @@ use crate::pipeline::{Ctx, metadata};
 const GROUP: &str = "certificates.k8s.io";
 
 /// Checks a new object. Objects of other kinds always pass.
-pub(super) fn create(
+pub(crate) fn create(
     server: &ApiServer,
     snapshot: &dyn Snapshot,
     ctx: &Ctx,
@@ -38,7 +38,7 @@ pub(super) fn create(
 }
 
 /// Checks an update. Objects of other kinds always pass.
-pub(super) fn update(server: &ApiServer, ctx: &Ctx, kind: &Kind, new: &Value, old: &Value) -> Result<(), ApiError> {
+pub(crate) fn update(server: &ApiServer, ctx: &Ctx, kind: &Kind, new: &Value, old: &Value) -> Result<(), ApiError> {
     // Owner references and finalizers are exempt, so that a garbage collector needs no rights to signers.
     let differs = |pointer: &&str| new.pointer(pointer) != old.pointer(pointer);
     if kind.is(&TRUST_BUNDLES)
@@ -78,7 +78,7 @@ pub(super) fn update(server: &ApiServer, ctx: &Ctx, kind: &Kind, new: &Value, ol
 }
 
 /// Returns whether the caller has `verb` on a signer, or on all signers of its domain.
-pub(super) fn may_act_as_signer(server: &ApiServer, ctx: &Ctx, verb: &str, signer: &str) -> bool {
+pub(crate) fn may_act_as_signer(server: &ApiServer, ctx: &Ctx, verb: &str, signer: &str) -> bool {
     let domain = signer.split_once('/').map_or(signer, |(domain, _)| domain);
     let is_allowed = |name: &str| server.decide(&ctx.user, &permission(verb, "signers", name)).allowed();
     ctx.local || is_allowed(signer) || is_allowed(&format!("{domain}/*"))

@@ -1,0 +1,9 @@
+//! The built-in admission plug-ins, each of which changes or checks the objects of a few kinds.
+
+pub(super) mod certificates;
+pub mod node_restriction;
+pub mod pod_admission;
+pub mod quota;
+pub(crate) mod quota_queues;
+pub mod role_escalation;
+pub mod service_ip;
