@@ -1,31 +1,21 @@
 //! The local cluster, which runs entirely on one machine: planning, starting, supervising and removing it.
 
-pub mod admin_config;
-pub mod aside;
-pub mod cgroup;
 pub mod check;
-pub mod disaster;
+mod data;
 pub mod experiment;
-pub mod files;
-pub mod forward;
-pub mod host;
-pub mod kept_volumes;
-mod localhost;
-pub mod lock;
-pub mod loopback_proxy;
+mod forwarding;
 pub mod masters;
-pub mod open_files;
-pub mod parts;
-mod pod_shutdown;
-pub mod process;
+mod processes;
 pub(crate) mod requirements;
 pub mod resume;
-pub mod saved;
-pub mod stop;
-pub mod sudo_user;
-pub mod supervisor;
-pub mod teardown;
 pub mod topology;
+
+// The folders only group the files. Their modules are used through these paths.
+pub use self::data::{admin_config, aside, disaster, files, kept_volumes, lock, saved, sudo_user, teardown};
+use self::forwarding::localhost;
+pub use self::forwarding::{forward, loopback_proxy};
+use self::processes::pod_shutdown;
+pub use self::processes::{cgroup, host, open_files, parts, process, stop, supervisor};
 
 use std::path::Path;
 

@@ -9,7 +9,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use trierarch_controlplane::identity::pki;
 
-use super::topology::Topology;
+use crate::cluster::topology::Topology;
 
 /// Builds the administrator's kubeconfig for a local cluster.
 pub fn for_local_cluster(topology: &Topology, ca_pem: &str, certificate: &str, key: &str) -> Value {

@@ -4,12 +4,12 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
-use super::process::{ProcessId, pid_file};
-use super::topology::Topology;
+use crate::cluster::process::{ProcessId, pid_file};
+use crate::cluster::topology::Topology;
 
 /// The path of the backup copy of `cluster.json`. Without the topology, the other directories cannot be attributed to a
 /// cluster.
-pub(super) const TOPOLOGY_BACKUP: &str = "masters/cluster.json";
+pub(crate) const TOPOLOGY_BACKUP: &str = "masters/cluster.json";
 
 /// Loads the topology of the cluster in a data directory, whether or not it is running. Returns `None` if there is no
 /// cluster.

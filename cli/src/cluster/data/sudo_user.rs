@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, bail};
 use nix::unistd::{Gid, Uid, User, setfsgid, setfsuid};
 
-use super::admin_config;
-use super::topology::Topology;
+use crate::cluster::admin_config;
+use crate::cluster::topology::Topology;
 
 /// The prefix of the kubeconfig's file name, which is followed by the cluster name.
 const PREFIX: &str = "trierarch-";

@@ -14,7 +14,7 @@ use trierarch_api::json::{at, items};
 use trierarch_api::node_ports::Port;
 use trierarch_client::{Client, Reflector};
 
-use super::topology::Topology;
+use crate::cluster::topology::Topology;
 
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// The timeout for connecting to a node, after which the next node is tried.

@@ -7,9 +7,9 @@ use anyhow::Context as _;
 use trierarch_controlplane::identity::{Bundle, LeafRequest, Purpose, pki};
 use trierarch_runtime::private;
 
-use super::admin_config;
-use super::saved::TOPOLOGY_BACKUP;
-use super::topology::Topology;
+use crate::cluster::admin_config;
+use crate::cluster::saved::TOPOLOGY_BACKUP;
+use crate::cluster::topology::Topology;
 
 /// No master has a readable copy of the cluster's secrets, so the cluster in this directory cannot be resumed.
 #[derive(Debug, thiserror::Error)]

@@ -32,7 +32,7 @@ pub fn spawn_with_resolver(netns: &Path, resolv_conf: &Path, command: Command) -
         mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_SLAVE, none)?;
         mount(
             Some(resolv_conf),
-            super::parts::RESOLV_CONF,
+            crate::cluster::parts::RESOLV_CONF,
             none,
             MsFlags::MS_BIND,
             none,

@@ -24,15 +24,15 @@ use trierarch_network::bridge::Bridge;
 use trierarch_network::dns::relay::Relay;
 use trierarch_network::{NetnsRef, firewall, netns};
 
-use super::aside::mounts_below;
-use super::forward::{Forwarder, Master};
-use super::host::{self, NODE_NAMESPACES};
-use super::open_files::OpenFiles;
-use super::parts::{self, NODE_RESOLV_CONF, RESOLV_CONF};
-use super::pod_shutdown::PodShutdown;
-use super::process::{ProcessId, pid_file};
-use super::topology::{API_PORT, Host, Topology};
-use super::{cgroup, files, loopback_proxy};
+use crate::cluster::aside::mounts_below;
+use crate::cluster::forward::{Forwarder, Master};
+use crate::cluster::host::{self, NODE_NAMESPACES};
+use crate::cluster::open_files::OpenFiles;
+use crate::cluster::parts::{self, NODE_RESOLV_CONF, RESOLV_CONF};
+use crate::cluster::pod_shutdown::PodShutdown;
+use crate::cluster::process::{ProcessId, pid_file};
+use crate::cluster::topology::{API_PORT, Host, Topology};
+use crate::cluster::{cgroup, files, loopback_proxy};
 use crate::invocation::STORE_CORRUPT_EXIT_CODE;
 
 /// Spec: RFC 1035
@@ -243,7 +243,7 @@ impl Supervisor {
         self.listen()?;
         if !topology.nodes.is_empty() {
             self.network_tasks
-                .spawn(super::localhost::forward_ports(topology.clone()));
+                .spawn(crate::cluster::localhost::forward_ports(topology.clone()));
         }
         let ca_pem = std::fs::read_to_string(topology.data_dir.join("authority.pem"))
             .context("cannot read the cluster's CA certificate")?;

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use nix::sys::signal::Signal;
 
-use super::process::{ProcessId, pid_file};
-use super::supervisor::{self, CONTAINER_GRACE_PERIOD, SupervisorCommand};
-use super::topology::Topology;
+use crate::cluster::process::{ProcessId, pid_file};
+use crate::cluster::supervisor::{self, CONTAINER_GRACE_PERIOD, SupervisorCommand};
+use crate::cluster::topology::Topology;
 use crate::waiting_for_pods::{Progress, second_interrupt};
 
 /// The time that the supervisor has to stop everything, in addition to the containers' grace period.
@@ -27,7 +27,7 @@ pub async fn gracefully(
     was_interrupted: bool,
 ) -> anyhow::Result<()> {
     let command = grace_seconds_max.map_or(SupervisorCommand::Shutdown, SupervisorCommand::Stop);
-    if super::saved::supervisor(topology).is_some() {
+    if crate::cluster::saved::supervisor(topology).is_some() {
         tokio::select! {
             // a supervisor of an earlier version refuses `Shutdown`; `stop` then sends it SIGTERM
             _response = supervisor::send_command(topology, &command) => {}
@@ -57,7 +57,7 @@ async fn show_progress(topology: &Topology) {
 /// # Errors
 /// Fails if a link, namespace, firewall rule or cgroup cannot be removed.
 pub async fn stop(topology: &Topology, command: &SupervisorCommand) -> anyhow::Result<()> {
-    if let Some(process) = super::saved::supervisor(topology) {
+    if let Some(process) = crate::cluster::saved::supervisor(topology) {
         let timeout = if *command == SupervisorCommand::Down {
             TIMEOUT
         } else {

@@ -8,11 +8,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use super::topology::{Host, Topology};
+use crate::cluster::topology::{Host, Topology};
 
 /// The pending shutdown requests to the agents. Dropping it stops waiting for them.
 #[derive(Default)]
-pub(super) struct PodShutdown {
+pub(crate) struct PodShutdown {
     requests: JoinSet<()>,
     /// The pods that have not stopped yet, by node.
     pods_by_node: Arc<Mutex<BTreeMap<String, Vec<String>>>>,
@@ -20,7 +20,7 @@ pub(super) struct PodShutdown {
 
 impl PodShutdown {
     /// Sends a shutdown request to the agent of each of `nodes`. `limit` caps each pod's grace period.
-    pub(super) fn begin<'a>(
+    pub(crate) fn begin<'a>(
         topology: &Topology,
         nodes: impl Iterator<Item = &'a Host>,
         limit: Option<Duration>,
@@ -43,12 +43,12 @@ impl PodShutdown {
     }
 
     /// Returns the pods that have not stopped yet.
-    pub(super) fn remaining_pods(&self) -> Vec<String> {
+    pub(crate) fn remaining_pods(&self) -> Vec<String> {
         self.pods_by_node.lock().values().flatten().cloned().collect()
     }
 
     /// Returns when every agent is done or has failed.
-    pub(super) async fn finished(&mut self) {
+    pub(crate) async fn finished(&mut self) {
         while self.requests.join_next().await.is_some() {}
     }
 }

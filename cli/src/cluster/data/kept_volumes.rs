@@ -12,7 +12,7 @@ use trierarch_api::json::at;
 use trierarch_api::volumes::{built_in_node, remover};
 use trierarch_client::kubeconfig;
 
-use super::topology::Topology;
+use crate::cluster::topology::Topology;
 
 /// The name of the file of saved volumes in the data directory. While it exists, only `down` removes the nodes'
 /// volumes.

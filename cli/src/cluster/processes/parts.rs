@@ -12,7 +12,7 @@ use trierarch_controlplane::join::membership_path;
 use trierarch_network::bridge::{Attachment, Bridge};
 use trierarch_network::{Cidr, NetnsRef, netns, resolv};
 
-use super::topology::{API_PORT, Host, PEER_PORT, PREFIX_LENGTH, Topology};
+use crate::cluster::topology::{API_PORT, Host, PEER_PORT, PREFIX_LENGTH, Topology};
 
 /// The path of the host's resolver configuration.
 pub const RESOLV_CONF: &str = "/etc/resolv.conf";
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn tunables_match_the_systemd_unit_and_keep_user_settings() {
-        let unit = include_str!("../../package/trierarch-server.service");
+        let unit = include_str!("../../../package/trierarch-server.service");
         assert!(unit.contains(&format!("\nEnvironment={TUNABLES}={}\n", tunables(None))));
         assert_eq!(
             tunables(Some("glibc.malloc.check=3")),

@@ -8,10 +8,10 @@ use trierarch_controlplane::disaster::{self, Identity, Restored};
 use trierarch_controlplane::identity::pki;
 use trierarch_raft::recover::Survivor;
 
-use super::lock::{self, DataDirLock};
-use super::supervisor::SupervisorCommand;
-use super::topology::{Host, Topology};
-use super::{aside, files, stop, teardown};
+use crate::cluster::lock::{self, DataDirLock};
+use crate::cluster::supervisor::SupervisorCommand;
+use crate::cluster::topology::{Host, Topology};
+use crate::cluster::{aside, files, stop, teardown};
 use crate::data_dir::entries::STAGING_DIR;
 
 /// A local cluster that no other command can start while this value lives.
@@ -27,14 +27,14 @@ impl StoppedCluster {
     /// Fails if the cluster is running or its description is damaged.
     pub fn find(data_dir: &Path) -> anyhow::Result<Option<Self>> {
         let lock = lock::acquire(data_dir)?;
-        let Some(topology) = super::load(data_dir)? else {
+        let Some(topology) = crate::cluster::load(data_dir)? else {
             return Ok(None);
         };
         ensure!(
-            super::saved::supervisor(&topology).is_none(),
+            crate::cluster::saved::supervisor(&topology).is_none(),
             "cluster {:?} is running: stop it first with trierarch stop{}",
             topology.name,
-            super::data_dir_option(&topology.data_dir)
+            crate::cluster::data_dir_option(&topology.data_dir)
         );
         // A killed supervisor leaves its masters running.
         crate::invocation::block_on(stop::stop(&topology, &SupervisorCommand::Down))?;
@@ -48,7 +48,7 @@ impl StoppedCluster {
     pub fn find_by_master(directory: &Path) -> anyhow::Result<Option<(Self, Host)>> {
         let directory = std::path::absolute(directory)?;
         let data_dir = directory.ancestors().nth(2);
-        let Some(Ok(Some(topology))) = data_dir.map(super::load) else {
+        let Some(Ok(Some(topology))) = data_dir.map(crate::cluster::load) else {
             return Ok(None);
         };
         let is_there = |host: &&Host| topology.master_dir(host) == directory;
@@ -108,7 +108,7 @@ impl StoppedCluster {
             Some((_, host)) => Ok(host.clone()),
             None => bail!(
                 "no master is intact: restore a backup with trierarch raft restore FILE{}",
-                super::data_dir_option(&self.topology.data_dir)
+                crate::cluster::data_dir_option(&self.topology.data_dir)
             ),
         }
     }

@@ -1,0 +1,11 @@
+//! Creates, reads, restores and removes a local cluster's files.
+
+pub mod admin_config;
+pub mod aside;
+pub mod disaster;
+pub mod files;
+pub mod kept_volumes;
+pub mod lock;
+pub mod saved;
+pub mod sudo_user;
+pub mod teardown;
