@@ -87,8 +87,8 @@ fn is_decision(path: &Path) -> bool {
     // these have the name of a decision file but do I/O: a netlink wrapper and two kubectl commands
     let exceptions = [
         "network/src/apply.rs",
-        "kubectl/src/commands/apply.rs",
-        "kubectl/src/commands/diff.rs",
+        "kubectl/src/commands/modify/apply.rs",
+        "kubectl/src/commands/modify/diff.rs",
     ];
     (suffixes.iter().any(|end| path.ends_with(end))
         || path.contains("scheduler/src/filters/")

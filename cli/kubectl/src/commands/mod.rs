@@ -1,29 +1,16 @@
 //! The kubectl commands, one module per command or group of related commands.
 
-pub mod apply;
-pub mod auth;
 pub mod completion;
 pub mod config;
-pub mod copy;
+mod containers;
 pub mod create;
-pub mod delete;
-pub mod describe;
-pub mod diff;
-pub mod exec;
-pub mod explain;
-pub mod get;
-pub mod history;
-pub mod info;
-pub mod label;
-pub mod logs;
+mod inspect;
+mod modify;
 pub mod nodes;
-pub mod patch;
-pub mod port_forward;
-pub mod replace;
-pub mod rollout;
-pub mod run;
-pub mod scale;
-pub mod set;
-pub mod top;
-pub mod undo;
-pub mod wait;
+mod workloads;
+
+// The folders only group the files. Their modules are used through these paths.
+pub use self::containers::{copy, exec, logs, port_forward};
+pub use self::inspect::{auth, describe, explain, get, history, info, top, wait};
+pub use self::modify::{apply, delete, diff, label, patch, replace, undo};
+pub use self::workloads::{rollout, run, scale, set};

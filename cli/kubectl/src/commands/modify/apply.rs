@@ -337,7 +337,7 @@ async fn delete_and_recreate(
     modified: &Value,
 ) -> anyhow::Result<(Value, &'static str)> {
     let grace = (args.grace_period >= 0).then_some(args.grace_period);
-    super::delete::delete_and_wait(session, target, grace).await?;
+    crate::commands::delete::delete_and_wait(session, target, grace).await?;
     let path = target.resource.path(target.namespace.as_deref(), "");
     let query = mutate::query(dry_run, "kubectl-client-side-apply", args.validate.parse()?);
     Ok((

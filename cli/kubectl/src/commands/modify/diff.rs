@@ -78,7 +78,7 @@ async fn run_diff(session: &Session, args: &Args) -> anyhow::Result<bool> {
 }
 
 async fn write_live_and_merged(session: &Session, args: &Args, live: &Path, merged: &Path) -> anyhow::Result<()> {
-    for (target, manifest) in super::apply::load_and_resolve(session, &args.files).await? {
+    for (target, manifest) in crate::commands::apply::load_and_resolve(session, &args.files).await? {
         let mut before = match session.get(&target.path()).await {
             Err(error) if errors::has_reason(&error, Reason::NotFound) => None,
             outcome => Some(outcome?),

@@ -10,7 +10,7 @@ use trierarch_console::exit::Exit;
 use trierarch_console::output::{line, note};
 use trierarch_console::{duration, terminal};
 
-use super::create::Common;
+use crate::commands::create::Common;
 use crate::mutate::{self, DryRun, Report};
 use crate::remote::{self, RemoteRequest, Sink, StdioSink};
 use crate::select::FetchedObject;
@@ -91,7 +91,7 @@ pub struct RunArgs {
 impl RunArgs {
     fn pod(&self) -> anyhow::Result<Value> {
         let labels = match &self.labels {
-            Some(labels) => super::label::parse_pairs(labels)?,
+            Some(labels) => crate::commands::label::parse_pairs(labels)?,
             None => json!({"run": self.name}),
         };
         let mut container = json!({"name": self.name, "image": self.image, "resources": {}});
@@ -127,7 +127,7 @@ impl RunArgs {
         let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": self.name, "labels": labels},
             "spec": {"containers": [container], "dnsPolicy": "ClusterFirst", "restartPolicy": self.restart}, "status": {}});
         if !self.annotations.is_empty() {
-            pod["metadata"]["annotations"] = super::label::parse_pairs(&self.annotations.join(","))?;
+            pod["metadata"]["annotations"] = crate::commands::label::parse_pairs(&self.annotations.join(","))?;
         }
         match (&self.overrides, self.override_type.as_str()) {
             (None, _) => Ok(pod),
@@ -229,7 +229,7 @@ pub async fn run(session: &Session, args: RunArgs) -> anyhow::Result<()> {
             object: Value::Null,
             source: None,
         };
-        super::delete::delete_and_wait(session, &target, None).await?;
+        crate::commands::delete::delete_and_wait(session, &target, None).await?;
         if !args.quiet {
             line(format!(
                 "pod {:?} deleted from {} namespace",
@@ -430,7 +430,7 @@ fn build_service(args: &ExposeArgs, object: &Value) -> anyhow::Result<Value> {
         spec["externalIPs"] = json!([address]);
     }
     let labels = match &args.labels {
-        Some(labels) => super::label::parse_pairs(labels)?,
+        Some(labels) => crate::commands::label::parse_pairs(labels)?,
         None => object["metadata"]["labels"].clone(),
     };
     let mut service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": name}, "spec": spec, "status": {"loadBalancer": {}}});
@@ -449,7 +449,7 @@ fn build_service(args: &ExposeArgs, object: &Value) -> anyhow::Result<Value> {
 fn service_selector(args: &ExposeArgs, object: &Value) -> anyhow::Result<Value> {
     let kind = object["kind"].as_str().unwrap_or_default();
     let selector = match (&args.selector, kind) {
-        (Some(text), _) => super::label::parse_pairs(text)?,
+        (Some(text), _) => crate::commands::label::parse_pairs(text)?,
         (None, "Pod") => match &object["metadata"]["labels"] {
             Value::Object(labels) if !labels.is_empty() => Value::Object(labels.clone()),
             _ => bail!(

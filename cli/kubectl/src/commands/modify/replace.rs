@@ -87,7 +87,7 @@ pub async fn replace(session: &Session, args: ReplaceArgs) -> anyhow::Result<()>
     }
     let query = mutate::query(dry_run, &args.field_manager, args.validate.parse()?);
     let mut failures = Vec::new();
-    for (target, manifest) in super::apply::load_and_resolve(session, &args.files).await? {
+    for (target, manifest) in crate::commands::apply::load_and_resolve(session, &args.files).await? {
         let annotated =
             args.save_config || manifest.object["metadata"]["annotations"][last_applied::ANNOTATION].is_string();
         let object = if annotated {
@@ -101,7 +101,7 @@ pub async fn replace(session: &Session, args: ReplaceArgs) -> anyhow::Result<()>
                 return Ok(object.clone());
             }
             if args.force {
-                match super::delete::delete_and_wait(
+                match crate::commands::delete::delete_and_wait(
                     session,
                     &target,
                     (args.grace_period >= 0).then_some(args.grace_period),

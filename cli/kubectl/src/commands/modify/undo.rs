@@ -7,7 +7,7 @@ use trierarch_console::output::{emit, line, note};
 use trierarch_console::terminal::is_terminal;
 use trierarch_history::{Error, Plan};
 
-use super::history::{diff_text, kubectl_error, resolve};
+use crate::commands::history::{diff_text, kubectl_error, resolve};
 use crate::globals::Globals;
 use crate::session::Session;
 

@@ -1,0 +1,6 @@
+//! The commands that connect to running containers.
+
+pub mod copy;
+pub mod exec;
+pub mod logs;
+pub mod port_forward;

@@ -1,0 +1,10 @@
+//! The commands that read objects and information about the cluster.
+
+pub mod auth;
+pub mod describe;
+pub mod explain;
+pub mod get;
+pub mod history;
+pub mod info;
+pub mod top;
+pub mod wait;
