@@ -1,8 +1,6 @@
 //! The streaming port: logs, exec, attach, port-forward and the masters' tunnel into the pod network.
 
-mod access;
-mod authorizer;
-pub mod channels;
+mod auth;
 mod configz;
 pub mod dial;
 mod expiring;
@@ -10,16 +8,17 @@ mod listeners;
 pub mod logs;
 mod node_logs;
 mod process_io;
-mod rates;
+mod protocols;
 pub mod remote;
 mod running_pods;
-mod series;
 pub mod server;
-pub mod spdy;
-pub mod spdy_session;
-pub mod stats;
 #[cfg(test)]
 mod tests;
-pub mod tunnel;
-pub(crate) mod unauthorized;
-pub mod websocket;
+mod usage;
+
+// The folders only group the files. Their modules are used through these paths.
+pub(crate) use self::auth::unauthorized;
+use self::auth::{access, authorizer};
+pub use self::protocols::{channels, spdy, spdy_session, tunnel, websocket};
+pub use self::usage::stats;
+use self::usage::{rates, series};

@@ -5,7 +5,7 @@ use futures::{SinkExt, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio_tungstenite::tungstenite::Message;
 
-use super::websocket::Socket;
+use crate::streaming::websocket::Socket;
 
 use crate::task;
 
@@ -42,7 +42,7 @@ pub fn byte_stream(socket: Socket) -> DuplexStream {
             Either::Left(((), outgoing)) => Either::Left(outgoing),
             Either::Right(((), incoming)) => Either::Right(incoming),
         };
-        let _ignored = tokio::time::timeout(super::remote::LINGER, open_direction).await;
+        let _ignored = tokio::time::timeout(crate::streaming::remote::LINGER, open_direction).await;
     });
     caller_end
 }

@@ -8,9 +8,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, WriteHalf};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
-use super::channels::{self, STDERR, STDOUT};
-use super::remote::{In, Out, SessionChannels, SessionOptions, while_connected};
-use super::spdy::{Decoder, Encoder, Frame, Headers};
+use crate::streaming::channels::{self, STDERR, STDOUT};
+use crate::streaming::remote::{In, Out, SessionChannels, SessionOptions, while_connected};
+use crate::streaming::spdy::{Decoder, Encoder, Frame, Headers};
 
 pub use crate::deprecated::streaming_spdy_session::*;
 use crate::task;

@@ -13,10 +13,10 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 
-use super::channels::{self, CLOSE, Dialect, ERROR, Encoded, RESIZE, STDIN};
-use super::remote::{CHUNK, In, Out, SessionChannels};
 pub use crate::deprecated::streaming_websocket::*;
 use crate::live;
+use crate::streaming::channels::{self, CLOSE, Dialect, ERROR, Encoded, RESIZE, STDIN};
+use crate::streaming::remote::{CHUNK, In, Out, SessionChannels};
 use crate::task::Task;
 
 /// The maximum size of a message. Clients send standard input in chunks of a few kilobytes, or all available input at
@@ -62,7 +62,7 @@ fn message(dialect: Dialect, channel: u8, data: &[u8]) -> Message {
 ///
 /// These versions of kubectl start to read before they have created their streams, and discard what arrives in between,
 /// even the exit status. No message says when they are ready, and their reader replies to a ping earlier.
-pub(super) fn first_message_delay(headers: &http::HeaderMap) -> Option<Duration> {
+pub(crate) fn first_message_delay(headers: &http::HeaderMap) -> Option<Duration> {
     let (_, version) = headers.get("user-agent")?.to_str().ok()?.split_once("/v1.")?;
     let minor: u32 = version.split_once('.')?.0.parse().ok()?;
     ((29..=33).contains(&minor) && version.contains(" kubernetes/")).then_some(STREAM_SETUP_TIME)

@@ -12,7 +12,7 @@ const NODES_GROUP: &str = "system:nodes";
 
 /// What the TLS handshake has proved about a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Peer {
+pub(crate) enum Peer {
     /// A master. It may do everything, and never waits for a review.
     Master,
     /// The holder of any other certificate of the cluster's CA.
@@ -23,24 +23,24 @@ pub(super) enum Peer {
 
 /// The identity in a verified client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Certificate {
-    pub(super) user: String,
-    pub(super) groups: Vec<String>,
-    pub(super) sha256: [u8; 32],
+pub(crate) struct Certificate {
+    pub(crate) user: String,
+    pub(crate) groups: Vec<String>,
+    pub(crate) sha256: [u8; 32],
     /// The start of the validity in Unix seconds, by which a master decides whether the certificate is revoked.
-    pub(super) not_before: i64,
+    pub(crate) not_before: i64,
 }
 
 /// A permission on this node's Node object. Any one of the subresources is sufficient.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Permission {
-    pub(super) verb: &'static str,
-    pub(super) subresources: &'static [&'static str],
+pub(crate) struct Permission {
+    pub(crate) verb: &'static str,
+    pub(crate) subresources: &'static [&'static str],
 }
 
 impl Peer {
     /// Classifies a client by its certificate, which the handshake has verified.
-    pub(super) fn of_certificate(der: &[u8]) -> Self {
+    pub(crate) fn of_certificate(der: &[u8]) -> Self {
         let (Ok(subject), Ok((_, certificate))) =
             (Subject::of_certificate(der), x509_parser::parse_x509_certificate(der))
         else {
@@ -57,14 +57,14 @@ impl Peer {
         })
     }
 
-    pub(super) fn is_node(&self) -> bool {
+    pub(crate) fn is_node(&self) -> bool {
         matches!(self, Self::Certified(certificate) if certificate.groups.iter().any(|group| group == NODES_GROUP))
     }
 }
 
 /// Returns the permission that a request needs, or `None` if only masters may send it. `segments` must be the same
 /// decoded path segments that select the handler, so that no spelling of a path is authorized as another path.
-pub(super) fn required_permission(method: &Method, segments: &[&str]) -> Option<Permission> {
+pub(crate) fn required_permission(method: &Method, segments: &[&str]) -> Option<Permission> {
     let verb = match *method {
         Method::GET | Method::HEAD => "get",
         Method::POST => "create",

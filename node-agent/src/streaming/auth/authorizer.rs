@@ -9,9 +9,9 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
 use trierarch_client::Client;
 
-use super::access::{Certificate, Peer, Permission};
-use super::expiring::ExpiringCache;
 use crate::clock;
+use crate::streaming::access::{Certificate, Peer, Permission};
+use crate::streaming::expiring::ExpiringCache;
 
 /// How long a granted permission is cached, which is also how long a revoked one keeps working.
 const ALLOWED_LIFETIME: Duration = Duration::from_secs(60);
@@ -27,7 +27,7 @@ const USER_CHARS_MAX: usize = 256;
 
 /// The reason why a request is not served. The text is the body of the response.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Refusal {
+pub(crate) enum Refusal {
     #[error("Unauthorized")]
     Unauthenticated,
     #[error(
@@ -43,7 +43,7 @@ pub(super) enum Refusal {
 }
 
 /// Reviews requests and caches the results.
-pub(super) struct Authorizer {
+pub(crate) struct Authorizer {
     client: Client,
     node_name: String,
     allowed: Mutex<ExpiringCache<CacheKey, ()>>,
@@ -68,7 +68,7 @@ struct CacheKey {
 }
 
 impl Refusal {
-    pub(super) fn status(&self) -> StatusCode {
+    pub(crate) fn status(&self) -> StatusCode {
         match self {
             Self::Unauthenticated => StatusCode::UNAUTHORIZED,
             Self::Forbidden { .. } | Self::MastersOnly => StatusCode::FORBIDDEN,
@@ -78,7 +78,7 @@ impl Refusal {
 }
 
 impl Authorizer {
-    pub(super) fn new(client: Client, node_name: String) -> Self {
+    pub(crate) fn new(client: Client, node_name: String) -> Self {
         Self {
             client,
             node_name,
@@ -91,7 +91,7 @@ impl Authorizer {
 
     /// Checks that the client has `permission`, which is `None` for requests that only masters may send. A certificate
     /// takes precedence over a token.
-    pub(super) async fn authorize(
+    pub(crate) async fn authorize(
         &self,
         peer: &Peer,
         headers: &HeaderMap,

@@ -10,11 +10,11 @@ use trierarch_metrics::{Format, Scrape};
 use trierarch_runtime::status::{DiskIo, UsageDetails};
 use trierarch_runtime::{ContainerState, SandboxState, Stats};
 
-pub use super::series::resource_metrics;
 use crate::clock;
 use crate::metrics;
 use crate::node::status::read_machine;
 use crate::storage::context::StorageContext;
+pub use crate::streaming::series::resource_metrics;
 use crate::task;
 
 fn cpu_and_memory_json(stats: &Stats, now: &str) -> (Value, Value) {
@@ -91,7 +91,7 @@ pub async fn summary(context: &Arc<StorageContext>, pods: &Reflector<Pod>) -> Re
 }
 
 /// Returns the summary with the additional values that only `/metrics/cadvisor` needs.
-pub(super) async fn detailed_summary(context: &Arc<StorageContext>, pods: &Reflector<Pod>) -> Result<Value, JoinError> {
+pub(crate) async fn detailed_summary(context: &Arc<StorageContext>, pods: &Reflector<Pod>) -> Result<Value, JoinError> {
     summarize(context, pods, true).await
 }
 
@@ -218,7 +218,7 @@ fn live_objects(context: &StorageContext, pods: &Reflector<Pod>, containers: usi
 }
 
 /// Renders the usage of claimed volumes for `/metrics`.
-pub(super) async fn volume_metrics(context: &StorageContext) -> String {
+pub(crate) async fn volume_metrics(context: &StorageContext) -> String {
     let mut usage = crate::storage::csi::usage(context).await;
     usage.extend(context.volume_usage.by_claim());
     let mut scrape = Scrape::new(Format::Text);

@@ -78,7 +78,7 @@ impl Dialect {
     }
 
     /// Like [`Dialect::choose`], but prefers [`FROM_START`] if it is allowed.
-    pub(super) fn choose_for(offered: &str, from_start_allowed: bool) -> Option<Self> {
+    pub(crate) fn choose_for(offered: &str, from_start_allowed: bool) -> Option<Self> {
         match from_start_allowed && offered.split(',').any(|o| o.trim() == FROM_START) {
             true => Some(Self {
                 protocol: FROM_START,

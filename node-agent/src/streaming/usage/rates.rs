@@ -8,18 +8,18 @@ use serde_json::Value;
 use trierarch_api::json::{at, items_mut, str_field};
 
 /// The minimum time between two samples. The first client after an idle period waits this long for a second sample.
-pub(super) const WINDOW_MIN: Duration = Duration::from_millis(500);
+pub(crate) const WINDOW_MIN: Duration = Duration::from_millis(500);
 const WINDOW: Duration = Duration::from_secs(4);
 const WINDOW_MAX: Duration = Duration::from_secs(90);
 
 /// Earlier counters, oldest first.
 #[derive(Default)]
-pub(super) struct Rates(VecDeque<(Instant, HashMap<String, u64>)>);
+pub(crate) struct Rates(VecDeque<(Instant, HashMap<String, u64>)>);
 
 impl Rates {
     /// Records a summary's counters and adds rates to it. Returns `false` if no earlier sample was old enough to
     /// compute rates.
-    pub(super) fn add(&mut self, summary: &mut Value, now: Instant) -> bool {
+    pub(crate) fn add(&mut self, summary: &mut Value, now: Instant) -> bool {
         self.0.retain(|(then, _)| now - *then <= WINDOW_MAX);
         while self.0.get(1).is_some_and(|(then, _)| now - *then >= WINDOW) {
             self.0.pop_front();

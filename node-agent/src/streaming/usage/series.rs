@@ -121,7 +121,7 @@ pub fn resource_metrics(summary: &Value) -> String {
 }
 
 /// Renders `/metrics/cadvisor`. Queries distinguish containers from their pods by `container!=""` or `image!=""`.
-pub(super) fn cadvisor(summary: &Value) -> String {
+pub(crate) fn cadvisor(summary: &Value) -> String {
     let mut all = subjects(summary, |container| {
         let printable = str_field(container, "image").chars().filter(char::is_ascii_graphic);
         format!("image={:?},", printable.take(IMAGE_LENGTH_MAX).collect::<String>())

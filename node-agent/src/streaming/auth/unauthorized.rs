@@ -88,12 +88,12 @@ impl Slot {
     }
 
     /// Frees the place, because the client is authorized.
-    pub(super) fn release(&self) {
+    pub(crate) fn release(&self) {
         self.entries.lock().remove(&self.number);
         self.permit.lock().take();
     }
 
-    pub(super) fn is_released(&self) -> bool {
+    pub(crate) fn is_released(&self) -> bool {
         self.permit.lock().is_none()
     }
 }
