@@ -4,6 +4,9 @@ use crate::codec::decode::Unreadable;
 use crate::codec::decode::budget::Excess;
 use crate::model::status::ApiError;
 
+/// The maximum nesting depth of messages. Deeper bodies are rejected to prevent a stack overflow.
+pub(super) const DEPTH_MAX: u32 = 64;
+
 /// An error from decoding a protobuf body.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtobufError {

@@ -12,9 +12,6 @@ use crate::codec::decode::budget::Budget;
 use crate::codec::decode::{Unreadable, micro_time, time_text};
 use crate::model::schema::{Field, Schema, Type, named};
 
-/// The maximum nesting depth of messages. Deeper bodies are rejected to prevent a stack overflow.
-pub(super) const DEPTH_MAX: u32 = 64;
-
 pub(super) fn decode_string(bytes: &[u8], field: &str) -> Result<String, ProtobufError> {
     String::from_utf8(bytes.to_vec()).map_err(|_invalid| ProtobufError::Utf8(field.to_owned()))
 }

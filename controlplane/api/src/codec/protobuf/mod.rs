@@ -15,8 +15,9 @@ use base64::engine::general_purpose::STANDARD;
 use jiff::Timestamp;
 use serde_json::Value;
 
+use self::error::DEPTH_MAX;
 pub use self::error::ProtobufError;
-use self::message::{DEPTH_MAX, decode_message, decode_string, parse_embedded_json};
+use self::message::{decode_message, decode_string, parse_embedded_json};
 use self::wire::{Reader, Wire};
 use crate::codec::decode::budget::Budget;
 use crate::model::schema::{Schema, Type, named};
