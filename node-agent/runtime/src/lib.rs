@@ -19,22 +19,19 @@
 //!
 //! Start with [`Runtime`]. The input types are in [`spec`] and the output types in [`status`].
 
-pub mod arguments;
-mod capabilities;
 mod cgroup;
 mod deprecated;
 pub mod error;
+mod files;
 pub mod handle;
 mod hooks;
 pub mod lifecycle;
 mod plan;
-pub mod private;
 pub mod probe;
+mod process;
 #[path = "../shim/protocol.rs"]
 mod protocol;
-pub mod quota;
 mod records;
-pub mod resolve;
 mod runtime;
 mod seccomp;
 mod shim;
@@ -42,10 +39,12 @@ pub mod spec;
 pub mod status;
 pub mod sys;
 pub mod text;
-pub mod trees;
 pub mod unified;
-mod user_namespace;
-pub mod users;
+
+// The folders only group the files. Their modules are used through these paths.
+pub use self::files::{private, quota, resolve, trees};
+pub use self::process::{arguments, users};
+use self::process::{capabilities, user_namespace};
 
 pub use cgroup::timer::CgroupObserver;
 pub use error::{Error, Result, StartError};

@@ -160,7 +160,7 @@ mod tests {
                     .arg(std::env::current_exe().unwrap())
                     .env(CHILD_ENV, umask);
                 let output = child
-                    .args(["--exact", "private::tests::the_callers_umask_does_not_matter"])
+                    .args(["--exact", "files::private::tests::the_callers_umask_does_not_matter"])
                     .output()
                     .unwrap();
                 assert!(

@@ -1,0 +1,6 @@
+//! The arguments, capabilities and user of a container's process.
+
+pub mod arguments;
+pub(crate) mod capabilities;
+pub(crate) mod user_namespace;
+pub mod users;
