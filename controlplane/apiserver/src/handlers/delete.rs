@@ -263,8 +263,8 @@ pub async fn delete(
         admit::validate_delete(ctx, kind, &object)?;
         let subject = Subject {
             operation: "DELETE",
-            seen_as: requested,
-            held: kind,
+            requested_kind: requested,
+            object_kind: kind,
             subresource: "",
             namespace,
             name,

@@ -38,14 +38,14 @@ impl<'a> Attempt<'a> {
             ctx,
             write_snapshot: WriteSnapshot { snapshot, .. },
             kind,
-            requested_kind: seen_as,
+            requested_kind,
             applied,
         } = self;
         let has_version = !metadata::text(&object, "resourceVersion").is_empty();
         metadata::create(kind, &mut object, uid, ctx.now);
         kind.fill(&mut object);
         if !applied {
-            metadata::record_manager(ctx, seen_as, kind, None, &mut object, None);
+            metadata::record_manager(ctx, requested_kind, kind, None, &mut object, None);
         }
         Box::pin(admit::mutate_create(server, snapshot, ctx, kind, &mut object)).await?;
         let (review, namespace) = (
@@ -134,13 +134,13 @@ impl<'a> Attempt<'a> {
             ctx,
             write_snapshot: WriteSnapshot { snapshot, .. },
             kind,
-            requested_kind: seen_as,
+            requested_kind,
             applied,
         } = self;
         kind.fill(&mut new);
         if !applied {
-            metadata::record_manager(ctx, seen_as, kind, Some(&old_value), &mut new, sub);
-            if let Some(mixed) = MixedWrite::of(server, ctx, seen_as, sub, &new) {
+            metadata::record_manager(ctx, requested_kind, kind, Some(&old_value), &mut new, sub);
+            if let Some(mixed) = MixedWrite::of(server, ctx, requested_kind, sub, &new) {
                 Box::pin(mixed.update(&old_value, &mut new)).await;
             }
         }
@@ -253,8 +253,8 @@ impl<'a> Attempt<'a> {
         let subresource = sub.map_or(self.ctx.subresource.as_str(), |sub| sub.as_str());
         let subject = Subject {
             operation,
-            seen_as: self.requested_kind,
-            held: self.kind,
+            requested_kind: self.requested_kind,
+            object_kind: self.kind,
             subresource,
             namespace,
             name,

@@ -55,8 +55,8 @@ pub(crate) async fn run_admission(
     );
     let subject = Subject {
         operation,
-        seen_as: kind,
-        held: object_kind,
+        requested_kind: kind,
+        object_kind,
         subresource: target_subresource.as_str(),
         namespace: &info.namespace,
         name: &info.name,

@@ -20,10 +20,10 @@ const PREFIX: &[u8] = b"admissionregistration.k8s.io/";
 /// The operation of a request and its target.
 pub(crate) struct Subject<'a> {
     pub operation: &'static str,
-    pub seen_as: &'a Arc<Kind>,
+    pub requested_kind: &'a Arc<Kind>,
     /// The kind of the objects that the caller passes in. For a subresource object such as an Eviction, it belongs to a
     /// different resource.
-    pub held: &'a Kind,
+    pub object_kind: &'a Kind,
     pub subresource: &'a str,
     pub namespace: &'a str,
     pub name: &'a str,
@@ -66,23 +66,23 @@ impl<'a> Review<'a> {
     ) -> Option<Self> {
         let Subject {
             operation,
-            seen_as,
-            held,
+            requested_kind,
+            object_kind,
             subresource,
             namespace,
             name,
         } = *subject;
-        let is_heartbeat =
-            seen_as.is(&GroupResource::new("coordination.k8s.io", "leases")) && ctx.user.node_name() == Some(name);
-        if (seen_as.group == GROUP && !seen_as.kind.ends_with("WebhookConfiguration"))
+        let is_heartbeat = requested_kind.is(&GroupResource::new("coordination.k8s.io", "leases"))
+            && ctx.user.node_name() == Some(name);
+        if (requested_kind.group == GROUP && !requested_kind.kind.ends_with("WebhookConfiguration"))
             || is_heartbeat
             || (ctx.local && ctx.user.name == "system:apiserver")
             || !Self::is_configured(snapshot)
         {
             return None;
         }
-        let mut kinds = vec![Arc::clone(seen_as)];
-        kinds.extend(server.registry.versions(&seen_as.storage()));
+        let mut kinds = vec![Arc::clone(requested_kind)];
+        kinds.extend(server.registry.versions(&requested_kind.storage()));
         let namespace_object = snapshot
             .get(&GroupResource::new("", "namespaces"), "", namespace)
             .map(|found| found.value())
@@ -100,7 +100,7 @@ impl<'a> Review<'a> {
             snapshot,
             attributes,
             namespace: namespace.to_owned(),
-            object_kind: held.clone(),
+            object_kind: object_kind.clone(),
             delete_options: json!({}),
         })
     }
