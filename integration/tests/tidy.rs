@@ -204,6 +204,12 @@ const IMPORTERS: &[(&str, &str, &[&str])] = &[
         &["lib", "deprecated", "run", "fence", "shutdown"],
     ),
     ("node-agent/src", "run", &["lib", "deprecated"]),
+    (
+        "node-agent/src",
+        "shutdown",
+        &["lib", "deprecated", "run", "kubelet", "network"],
+    ),
+    ("node-agent/ingress/src", "listen", &["lib", "control"]),
     ("cli/src", "commands", &["main"]),
 ];
 

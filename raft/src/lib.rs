@@ -12,6 +12,8 @@
 //! * `election/`: leader election and leadership transfer
 //! * `replication/`: membership, log replication and linearizable reads
 //! * `network/`: connections between members
+//! * `storage/`, `encoding/`: the layout of the databases, and the records on disk and in messages
+//! * `recovery/`: backups, restores and recovery from the loss of a quorum
 //! * `runtime/`: the Raft core, its thread and timers, and the host environment
 //!
 //! Lower-level modules never import [`store`]. Shared types are in `types.rs`, `config.rs` and [`command`].
