@@ -18,6 +18,7 @@ pub mod place;
 pub mod pod;
 pub mod preempt;
 pub mod queue;
+mod refusal;
 pub mod resources;
 pub mod scores;
 mod shortfall;

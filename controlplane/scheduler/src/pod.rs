@@ -9,8 +9,8 @@ use trierarch_api::json_text::for_each_member;
 use trierarch_api::selector::LabelSelector;
 
 use crate::cluster::PodId;
-use crate::filters::Refusal;
 use crate::placed_labels::PlacedLabels;
+use crate::refusal::Refusal;
 use crate::resources::{Resources, pod_request};
 
 /// The fields of a pod that are relevant for scheduling.

@@ -5,9 +5,9 @@ use std::hash::BuildHasher as _;
 
 use trierarch_api::LabelSelector;
 
+use crate::cache::node_row::NodeRow;
 use crate::placed_labels::PlacedLabels;
 use crate::pod::PodInfo;
-use crate::snapshot::NodeRow;
 
 /// How many of a selector's requirements are looked up. Any one gives a correct result, and a pod may have thousands.
 const REQUIREMENTS_MAX: usize = 8;

@@ -2,6 +2,7 @@
 
 pub(crate) mod budgets;
 pub(crate) mod label_index;
+pub(crate) mod node_row;
 pub(crate) mod nominations;
 pub(crate) mod placed_labels;
 pub mod snapshot;

@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use trierarch_api::selector::LabelSelector;
 
+use crate::cache::node_row::NodeRow;
 use crate::label_index::{LabelIndex, add_count};
 use crate::placed_labels::PlacedLabels;
 use crate::pod::{PodInfo, PodTerm, Spread};
-use crate::snapshot::NodeRow;
 
 /// The domain number of a node that lacks the label.
 const NO_DOMAIN: u32 = u32::MAX;

@@ -3,7 +3,7 @@
 
 use std::hash::{DefaultHasher, Hasher as _};
 
-use crate::snapshot::NodeRow;
+use crate::cache::node_row::NodeRow;
 
 const ZONE: &str = "topology.kubernetes.io/zone";
 
