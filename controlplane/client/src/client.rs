@@ -12,7 +12,7 @@ use serde_json::Value;
 use trierarch_api::ApiError;
 
 pub use crate::error::Error;
-use crate::error::{expired_certificate_message, format_error_chain};
+use crate::error::format_error_chain;
 use crate::failover::{self, Choice, Failover, NoResponse};
 use crate::freshness::Freshness;
 use crate::pool::Pool;
@@ -542,30 +542,4 @@ fn error_from_response(status: http::StatusCode, body: &[u8]) -> Error {
         error.message = status.to_string();
     }
     Error::Api(error)
-}
-
-/// Finds the TLS handshake error, which is nested inside the connection's I/O errors.
-fn find_tls_error<'e>(error: &'e (dyn std::error::Error + 'static)) -> Option<&'e rustls::Error> {
-    error
-        .downcast_ref()
-        .or_else(|| find_tls_error(error.downcast_ref::<std::io::Error>()?.get_ref()?))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn expired_certificate_message_matches_other_clients() {
-        let time = |seconds| rustls_pki_types::UnixTime::since_unix_epoch(Duration::from_secs(seconds));
-        let expired_error = rustls::CertificateError::ExpiredContext {
-            time: time(1_795_653_727),
-            not_after: time(1_609_459_200),
-        };
-        let error = std::io::Error::other(std::io::Error::other(rustls::Error::InvalidCertificate(expired_error)));
-        let expected = "tls: failed to verify certificate: x509: certificate has expired or is not yet valid: \
-                        current time 2026-11-26T00:42:07Z is after 2021-01-01T00:00:00Z";
-        assert_eq!(expired_certificate_message(&error).as_deref(), Some(expected));
-        assert_eq!(expired_certificate_message(&std::io::Error::other("else")), None);
-    }
 }

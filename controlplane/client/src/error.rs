@@ -47,7 +47,7 @@ impl Error {
 }
 
 /// If the server's certificate has expired, returns the message that other Kubernetes clients print in that case.
-pub(crate) fn expired_certificate_message(error: &(dyn std::error::Error + 'static)) -> Option<String> {
+fn expired_certificate_message(error: &(dyn std::error::Error + 'static)) -> Option<String> {
     let tls = find_tls_error(error)?;
     let rustls::Error::InvalidCertificate(rustls::CertificateError::ExpiredContext { time, not_after }) = tls else {
         return None;
@@ -79,4 +79,32 @@ pub(crate) fn format_error_chain(error: &dyn std::error::Error) -> String {
         source = inner.source();
     }
     text
+}
+
+/// Finds the TLS handshake error, which is nested inside the connection's I/O errors.
+fn find_tls_error<'e>(error: &'e (dyn std::error::Error + 'static)) -> Option<&'e rustls::Error> {
+    error
+        .downcast_ref()
+        .or_else(|| find_tls_error(error.downcast_ref::<std::io::Error>()?.get_ref()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[test]
+    fn expired_certificate_message_matches_other_clients() {
+        let time = |seconds| rustls_pki_types::UnixTime::since_unix_epoch(Duration::from_secs(seconds));
+        let expired_error = rustls::CertificateError::ExpiredContext {
+            time: time(1_795_653_727),
+            not_after: time(1_609_459_200),
+        };
+        let error = std::io::Error::other(std::io::Error::other(rustls::Error::InvalidCertificate(expired_error)));
+        let expected = "tls: failed to verify certificate: x509: certificate has expired or is not yet valid: \
+                        current time 2026-11-26T00:42:07Z is after 2021-01-01T00:00:00Z";
+        assert_eq!(expired_certificate_message(&error).as_deref(), Some(expected));
+        assert_eq!(expired_certificate_message(&std::io::Error::other("else")), None);
+    }
 }
