@@ -159,36 +159,6 @@ impl Build<'_> {
         Ok((inputs, identities))
     }
 
-    /// Returns the name and the content of each here-document.
-    fn expand_heredocs(
-        copy: &Copy,
-        lookup: &dyn Fn(&str) -> Option<String>,
-    ) -> Result<Vec<(String, String)>, StepError> {
-        let inline = copy.inline.iter().map(|Heredoc { name, body, literal }| {
-            Ok((
-                name.clone(),
-                if *literal {
-                    body.clone()
-                } else {
-                    expand_unquoted(body, '\\', lookup)?
-                },
-            ))
-        });
-        inline.collect()
-    }
-
-    /// Returns the files that match a source argument.
-    fn find(copy: &Copy, finder: Finder<'_>, pattern: &str) -> Result<Vec<Source>, StepError> {
-        let mut found = if copy.parents {
-            finder.with_parents(pattern)
-        } else {
-            finder.matching(pattern)
-        }?;
-        found
-            .iter_mut()
-            .for_each(|source| source.unpack = copy.unpack.unwrap_or(copy.add));
-        Ok(found)
-    }
     /// Executes WORKDIR. Missing directories are created and owned by the current USER.
     pub(super) fn workdir(&self, path: &str, step: Step<'_>, state: &mut State) -> Result<(), StepError> {
         state.set_workdir(&expand(path, self.inputs.escape, &|key| state.lookup(key))?);
@@ -213,6 +183,34 @@ impl Build<'_> {
         state.record(step.text, layer);
         Ok(())
     }
+}
+
+/// Returns the name and the content of each here-document.
+fn expand_heredocs(copy: &Copy, lookup: &dyn Fn(&str) -> Option<String>) -> Result<Vec<(String, String)>, StepError> {
+    let inline = copy.inline.iter().map(|Heredoc { name, body, literal }| {
+        Ok((
+            name.clone(),
+            if *literal {
+                body.clone()
+            } else {
+                expand_unquoted(body, '\\', lookup)?
+            },
+        ))
+    });
+    inline.collect()
+}
+
+/// Returns the files that match a source argument.
+fn find(copy: &Copy, finder: Finder<'_>, pattern: &str) -> Result<Vec<Source>, StepError> {
+    let mut found = if copy.parents {
+        finder.with_parents(pattern)
+    } else {
+        finder.matching(pattern)
+    }?;
+    found
+        .iter_mut()
+        .for_each(|source| source.unpack = copy.unpack.unwrap_or(copy.add));
+    Ok(found)
 }
 
 /// Parses `USER[:GROUP]` if both are numeric or `root`, so that no files need to be read. A single number is also used
