@@ -31,10 +31,8 @@ mod testing;
 // The folders only group the files. Their modules are used through these paths.
 use self::archive::{bounds, compression, export, import, import_folder, sparse, tree, unpack};
 pub use self::cleanup::to_remove;
-use self::cleanup::{disk_space, free_space, gc, removal};
-use self::client::{
-    auth, credential_helper, credentials, download, fetch, login, pull, push, registries, remote, send,
-};
+use self::cleanup::{disk_space, gc, removal};
+use self::client::{auth, credential_helper, credentials, download, fetch, login, pull, push, registries, remote};
 use self::model::{digest, oci_json, platform, reference};
 
 pub use auth::Auth;
