@@ -1,7 +1,6 @@
 //! The actions that a step of an experiment can take.
 
 use serde::{Deserialize, Serialize};
-use trierarch_raft::experiment::Timers;
 
 /// The action of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
