@@ -5,7 +5,6 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use trierarch_console::clock;
 
 use super::dns::DnsRelay;

@@ -4,14 +4,14 @@ use crate::finding::Scope;
 use crate::view::View;
 
 /// How long a state may last that controllers normally end at once.
-const SETTLE_SECONDS: i64 = 5;
+pub(super) const SETTLE_SECONDS: i64 = 5;
 
 /// How long a step may take without any sign of failure before it is reported.
-const SLOW_SECONDS: i64 = 60;
+pub(super) const SLOW_SECONDS: i64 = 60;
 
 /// Returns how long a state may last that is also part of a slow start or clean-up. A user who names an object
 /// already suspects a problem, so the state is reported sooner.
-fn grace_seconds(view: &View<'_>) -> i64 {
+pub(super) fn grace_seconds(view: &View<'_>) -> i64 {
     if matches!(view.scope, Scope::Object(_)) {
         SETTLE_SECONDS
     } else {

@@ -100,6 +100,9 @@ impl Controller for Autoscalers {
     }
 }
 
+/// A replica count with its explanation, or else the reason and message of a failure.
+type Recommended = Result<(usize, String), (&'static str, String)>;
+
 impl Autoscalers {
     pub fn new(registry: Arc<Registry>, readings: Readings) -> Self {
         Self {
@@ -214,8 +217,7 @@ impl Autoscalers {
         ))
     }
 
-    /// Returns the replica count that the metrics call for with an explanation, or else the reason and message of a
-    /// failure. Returns `None` while any metrics request is pending.
+    /// Returns the replica count that the metrics call for, or `None` while any metrics request is pending.
     fn recommend(
         &self,
         autoscaler: &Object,
@@ -223,7 +225,7 @@ impl Autoscalers {
         workload: &Workload<'_>,
         is_within_bounds: bool,
         status: &mut Value,
-    ) -> Option<Result<(usize, String), (&'static str, String)>> {
+    ) -> Option<Recommended> {
         let current = workload.target.replicas;
         let now = workload.now;
         let pending_proposals: Vec<_> = items(spec, "metrics")

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use trierarch_api::address_range;
-use trierarch_api::json::{items, members, or, str_field};
+use trierarch_api::json::{items, members, str_field};
 
 use super::policy;
 use super::ports::{self, Reach, is_declared};
