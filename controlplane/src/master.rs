@@ -330,13 +330,7 @@ async fn serve_with(
     let _encryption_metrics = server.api().serve_metrics(encryption_metrics);
     let _counted = server.api().live_objects().register_tasks();
     let leader = actix_rt::spawn(leadership::follow_with(parts, periods, Some(pki.bundles())));
-    let follower = rotation::Follower {
-        store: store.clone(),
-        server: Arc::clone(server.api()),
-        pki: Arc::clone(&pki),
-        data_dir: config.data_dir.clone(),
-    };
-    let follower = actix_rt::spawn(follower.run());
+    let follower = actix_rt::spawn(rotation_follower(server.api(), store, &config, &pki).run());
     let renewal = actix_rt::spawn(renew(Arc::clone(&pki)));
     let range = crate::address_range::store(Arc::clone(server.api()), extras.load_balancer_range);
     let range = actix_rt::spawn(range);
@@ -473,6 +467,20 @@ fn leader_parts(
             cluster_domain: config.cluster_domain.clone(),
             token,
         },
+    }
+}
+
+fn rotation_follower(
+    server: &Arc<ApiServer>,
+    store: &Store,
+    config: &MasterConfig,
+    pki: &Arc<Pki>,
+) -> rotation::Follower {
+    rotation::Follower {
+        store: store.clone(),
+        server: Arc::clone(server),
+        pki: Arc::clone(pki),
+        data_dir: config.data_dir.clone(),
     }
 }
 

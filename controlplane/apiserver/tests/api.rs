@@ -88,25 +88,7 @@ async fn objects_are_created_updated_listed_watched_and_deleted() {
         created["metadata"]["uid"].is_string() && created["metadata"]["resourceVersion"].is_string(),
         "{created}"
     );
-    let (code, duplicate) = client.post(MAPS, config_map("one", "1")).await;
-    assert_eq!(
-        (code, duplicate["message"].as_str()),
-        (409, Some("configmaps \"one\" already exists"))
-    );
-    let (code, missing) = client
-        .post("/api/v1/namespaces/nowhere/configmaps", config_map("one", "1"))
-        .await;
-    assert_eq!(
-        (code, missing["message"].as_str()),
-        (404, Some("namespaces \"nowhere\" not found"))
-    );
-    let (code, _) = client.post(&format!("{MAPS}?dryRun=All"), config_map("dry", "1")).await;
-    assert_eq!(code, 201);
-    assert_eq!(
-        client.get(&format!("{MAPS}/dry")).await.0,
-        404,
-        "a dry run stores nothing"
-    );
+    duplicates_and_dry_runs_store_nothing(&client).await;
 
     // Update and conflict.
     let mut stale = created.clone();
@@ -192,6 +174,29 @@ async fn objects_are_created_updated_listed_watched_and_deleted() {
 
     finalizers_delay_removal(&client).await;
     server.stop().await;
+}
+
+/// Sends the create requests that must not store an object. The ConfigMap `one` exists already.
+async fn duplicates_and_dry_runs_store_nothing(client: &Caller) {
+    let (code, duplicate) = client.post(MAPS, config_map("one", "1")).await;
+    assert_eq!(
+        (code, duplicate["message"].as_str()),
+        (409, Some("configmaps \"one\" already exists"))
+    );
+    let (code, missing) = client
+        .post("/api/v1/namespaces/nowhere/configmaps", config_map("one", "1"))
+        .await;
+    assert_eq!(
+        (code, missing["message"].as_str()),
+        (404, Some("namespaces \"nowhere\" not found"))
+    );
+    let (code, _) = client.post(&format!("{MAPS}?dryRun=All"), config_map("dry", "1")).await;
+    assert_eq!(code, 201);
+    assert_eq!(
+        client.get(&format!("{MAPS}/dry")).await.0,
+        404,
+        "a dry run stores nothing"
+    );
 }
 
 /// A document is cached permanently only under the URL that the index lists.

@@ -343,17 +343,7 @@ async fn heartbeats_and_elections_pass_while_other_writes_fill_every_limit() {
         )
         .await;
     }
-    let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"});
-    for (namespace, user) in [("default", "tenant"), ("kube-system", "operator")] {
-        let binding =
-            json!({"metadata": {"name": user}, "roleRef": role, "subjects": [{"kind": "User", "name": user}]});
-        create(
-            client,
-            &format!("/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}/rolebindings"),
-            binding,
-        )
-        .await;
-    }
+    bind_tenant_and_operator(client).await;
     let [tenant, operator, node] = [
         ("tenant", "users"),
         ("operator", "users"),
@@ -425,6 +415,21 @@ async fn heartbeats_and_elections_pass_while_other_writes_fill_every_limit() {
         () = meanwhile => {}
     }
     server.stop().await;
+}
+
+/// Gives the users `tenant` and `operator` all permissions in one namespace each.
+async fn bind_tenant_and_operator(client: &Client) {
+    let role = json!({"apiGroup": "rbac.authorization.k8s.io", "kind": "ClusterRole", "name": "cluster-admin"});
+    for (namespace, user) in [("default", "tenant"), ("kube-system", "operator")] {
+        let binding =
+            json!({"metadata": {"name": user}, "roleRef": role, "subjects": [{"kind": "User", "name": user}]});
+        create(
+            client,
+            &format!("/apis/rbac.authorization.k8s.io/v1/namespaces/{namespace}/rolebindings"),
+            binding,
+        )
+        .await;
+    }
 }
 
 /// Returns a definition with the status subresource in v1 and v2, of which `defaulted` have a default for `status`.
