@@ -12,6 +12,8 @@
 //! * `election/`: leader election and leadership transfer
 //! * `replication/`: membership, log replication and linearizable reads
 //! * `network/`: connections between members
+//! * `storage/`, `encoding/`: the layout of the databases, and the records on disk and in messages
+//! * `recovery/`: backups, restores and recovery from the loss of a quorum
 //! * `runtime/`: the Raft core, its thread and timers, and the host environment
 //!
 //! Lower-level modules never import [`store`]. Shared types are in `types.rs`, `config.rs` and [`command`].
@@ -20,19 +22,11 @@ pub mod command;
 mod deprecated;
 pub mod store;
 
-mod columns;
 mod config;
 mod core;
-mod damage;
-mod db_headers;
-mod erase;
-mod format;
 mod idle_memory;
-mod keys;
 mod open;
 mod raft_types;
-mod records;
-mod shared_bytes;
 mod status;
 mod types;
 
@@ -43,18 +37,20 @@ mod replication;
 mod runtime;
 mod state;
 
-pub mod backup;
-mod disk;
-mod disk_reserve;
-mod disk_space;
+mod encoding;
 pub mod events;
 pub mod experiment;
 #[cfg(feature = "planted")]
 pub mod planted;
-pub mod recover;
-pub mod restore;
+mod recovery;
 pub mod statistics;
-pub mod untrusted;
+mod storage;
+
+// The folders only group the files. Their modules are used through these paths.
+pub use self::encoding::untrusted;
+use self::encoding::{format, records, shared_bytes};
+pub use self::recovery::{backup, recover, restore};
+use self::storage::{columns, damage, db_headers, disk, disk_reserve, disk_space, erase, keys};
 
 pub use command::{Cause, Durability, Guard, Key, NodeId, Op, Priority, Refusal, Revision, Term, Txn, TxnId};
 pub use config::{PeerTls, StoreConfig};
@@ -62,7 +58,8 @@ pub use events as happenings;
 pub use format::Formats;
 pub use runtime::environment;
 pub use runtime::timer::Timer;
-pub use state::history_reader::{HistoryReader, PastChange, PastDeletion};
+pub use state::history_reader::HistoryReader;
+pub use state::past::{PastChange, PastDeletion};
 pub use state::view::{Record, View};
 pub use state::watch::{Event, EventKind, WatchError, Watcher};
 pub use state::{view, watch};

@@ -5,12 +5,13 @@
 use std::path::Path;
 use std::process::Command;
 
-use crate::support::{Master, eventually};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use trierarch_client::{Client, Request};
 use trierarch_controlplane::identity::{Bundle, LeafRequest, pki};
 use trierarch_images::{Auth, Image, Mirror, Progress, PullError, Reference, RegistryOptions, Store};
+
+use crate::support::{Master, eventually};
 
 fn store(master: &Master) -> Store {
     Store::open(master.dir.join("images")).unwrap()

@@ -15,7 +15,8 @@ use trierarch_api::Reason;
 use trierarch_api::json_text::ListText;
 use trierarch_primitives::backoff;
 
-use crate::client::{Client, Error, Request};
+use crate::client::{Client, Request};
+use crate::error::Error;
 use crate::failover::Choice;
 use crate::freshness::Tracked;
 use crate::watch::WatchEvent;

@@ -10,8 +10,8 @@ use trierarch_api::selector::LabelSelector;
 use trierarch_api::{Object, placement};
 
 use crate::cluster::PodId;
-use crate::filters::Refusal;
 use crate::placed_labels::PlacedLabels;
+use crate::refusal::Refusal;
 use crate::resources::{Resources, pod_request};
 
 /// The fields of a pod that are relevant for scheduling.

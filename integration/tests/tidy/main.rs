@@ -89,8 +89,8 @@ fn is_decision(path: &Path) -> bool {
     // these have the name of a decision file but do I/O: a netlink wrapper and two kubectl commands
     let exceptions = [
         "network/src/apply.rs",
-        "kubectl/src/commands/apply.rs",
-        "kubectl/src/commands/diff.rs",
+        "kubectl/src/commands/modify/apply.rs",
+        "kubectl/src/commands/modify/diff.rs",
     ];
     (suffixes.iter().any(|end| path.ends_with(end))
         || path.contains("scheduler/src/filters/")
@@ -206,6 +206,12 @@ const IMPORTERS: &[(&str, &str, &[&str])] = &[
         &["lib", "deprecated", "run", "fence", "shutdown"],
     ),
     ("node-agent/src", "run", &["lib", "deprecated"]),
+    (
+        "node-agent/src",
+        "shutdown",
+        &["lib", "deprecated", "run", "kubelet", "network"],
+    ),
+    ("node-agent/ingress/src", "listen", &["lib", "control"]),
     ("cli/src", "commands", &["main"]),
 ];
 
@@ -301,7 +307,10 @@ fn crates_depend_only_on_allowed_workspace_crates() {
         ("controlplane/tls/Cargo.toml", &[][..]),
         ("controlplane/primitives/Cargo.toml", &[]),
         ("controlplane/transport/Cargo.toml", &[]),
-        ("controlplane/api/Cargo.toml", &["trierarch-primitives", "trierarch-tls"]),
+        (
+            "controlplane/api/Cargo.toml",
+            &["trierarch-primitives", "trierarch-tls"],
+        ),
         ("raft/Cargo.toml", &[]),
         ("cli/console/Cargo.toml", &["trierarch-api", "trierarch-primitives"]),
         (

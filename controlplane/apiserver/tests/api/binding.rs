@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
-use crate::support::Standalone;
-use crate::support::client::{Client, Who, whole};
 use serde_json::{Value, json};
 use trierarch_api::{GroupResource, IndexTerm, Object, ObjectKey, Reason, Subresource, Uid};
 use trierarch_apiserver::local::Patch;
 use trierarch_apiserver::{Local, User};
+
+use crate::support::Standalone;
+use crate::support::client::{Client, Who, whole};
 
 const PODS: GroupResource = GroupResource::new("", "pods");
 

@@ -1,10 +1,11 @@
 //! Limits on the cost of one request: a small request is never amplified into a large result, and errors are clear.
 
-use crate::support::Standalone;
-use crate::support::client::{Client, Who, whole};
 use serde_json::{Map, Value, json};
 use trierarch_api::{GroupResource, ObjectKey, object, protobuf};
 use trierarch_raft::{Cause, Committed, Op, Txn, TxnId};
+
+use crate::support::Standalone;
+use crate::support::client::{Client, Who, whole};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const ENDPOINTS: &str = "/api/v1/namespaces/default/endpoints";

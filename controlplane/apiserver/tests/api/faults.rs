@@ -3,8 +3,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::Standalone;
-use crate::support::client::{Client, Who};
 use actix_web::{HttpResponse, web};
 use bytes::Bytes;
 use futures::{StreamExt as _, TryFutureExt as _};
@@ -14,6 +12,9 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use serde_json::{Value, json};
 use trierarch_apiserver::config::Extra;
 use trierarch_raft::experiment::{Fault, FaultKind};
+
+use crate::support::Standalone;
+use crate::support::client::{Client, Who};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -1,11 +1,12 @@
 //! Tests of node permissions over HTTP. The administrator impersonates the nodes.
 
-use crate::support::Standalone;
-use crate::support::client::{Client, Who, lines, whole};
 use base64::Engine as _;
 use serde_json::{Value, json};
 use trierarch_api::ingress::{Access, Assignment, HostClaims, HostOwners};
 use trierarch_api::json::items;
+
+use crate::support::Standalone;
+use crate::support::client::{Client, Who, lines, whole};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const ACCOUNTS: &str = "/api/v1/namespaces/default/serviceaccounts";

@@ -1,10 +1,11 @@
 //! Protobuf responses have the same content as JSON responses.
 
-use crate::support::Standalone;
-use crate::support::client::{Client, Who, whole};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
 use trierarch_api::protobuf;
+
+use crate::support::Standalone;
+use crate::support::client::{Client, Who, whole};
 
 const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 

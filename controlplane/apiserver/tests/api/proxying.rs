@@ -5,8 +5,6 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::Standalone;
-use crate::support::client::{Client, Connection, Who, whole};
 use bytes::Bytes;
 use futures::{SinkExt as _, StreamExt as _};
 use http_body_util::{BodyExt as _, Full};
@@ -18,6 +16,9 @@ use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
+
+use crate::support::Standalone;
+use crate::support::client::{Client, Connection, Who, whole};
 
 const PODS: &str = "/api/v1/namespaces/default/pods";
 const TIMEOUT: Duration = Duration::from_secs(20);

@@ -3,11 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::Standalone;
 use serde_json::json;
 use trierarch_api::GroupResource;
 use trierarch_apiserver::local::ChangeNotification;
 use trierarch_apiserver::{Local, User};
+
+use crate::support::Standalone;
 
 #[actix_rt::test]
 async fn a_change_committed_before_the_subscription_task_first_runs_is_delivered() {

@@ -4,14 +4,15 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::thread;
 
-use crate::world::dns::{addresses, always, ask, query, serve};
-use crate::world::{OUTSIDE, Space, World};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::rdata::A;
 use hickory_proto::rr::{RData, Record, RecordType};
 use tokio::sync::{oneshot, watch};
 use trierarch_network::resolv::{self, DnsPolicy, PodDns, ResolvFile};
 use trierarch_network::{DnsConfig, DnsServer, Endpoint, Protocol, Service, ServiceKey, ServicePort, ServiceSnapshot};
+
+use crate::world::dns::{addresses, always, ask, query, serve};
+use crate::world::{OUTSIDE, Space, World};
 
 const DNS: Ipv4Addr = Ipv4Addr::new(10, 96, 0, 10);
 

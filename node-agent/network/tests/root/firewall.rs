@@ -2,8 +2,9 @@
 
 use std::net::Ipv4Addr;
 
-use crate::world::Space;
 use trierarch_network::{Attachment, Bridge, firewall};
+
+use crate::world::Space;
 
 const NAME: &str = "tritest-fw";
 

@@ -4,8 +4,9 @@ use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
 
-use crate::world::{Space, attach};
 use trierarch_network::floating::{Candidate, Config, Floating, Problem, own_address_near};
+
+use crate::world::{Space, attach};
 
 const ADDRESS: Ipv4Addr = ip(200);
 

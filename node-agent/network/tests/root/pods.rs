@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, TcpStream};
 use std::time::Duration;
 
-use crate::world::{BRIDGE, OUTSIDE, Space, World, attach};
 use trierarch_network::policy::{Direction, Port, Table};
 use trierarch_network::{Bridge, HostPort, Peer, PodAttachment, PodNetwork, Protocol, ingress_peer, netns};
+
+use crate::world::{BRIDGE, OUTSIDE, Space, World, attach};
 
 #[test]
 fn pods_reach_pods_nodes_and_the_outside() {

@@ -6,13 +6,14 @@ use std::path::PathBuf;
 use std::sync::{Arc, mpsc};
 use std::{fs, thread};
 
-use crate::world::Space;
-use crate::world::dns::{addresses, always, ask, query, serve};
 use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::rdata::{A, NULL};
 use hickory_proto::rr::{RData, Record, RecordType};
 use tokio::sync::oneshot;
 use trierarch_network::dns::relay::{CONTAINER, Relay, Sockets};
+
+use crate::world::Space;
+use crate::world::dns::{addresses, always, ask, query, serve};
 
 /// The relay's listening address, in a separate namespace.
 const RELAY: Ipv4Addr = Ipv4Addr::new(10, 131, 0, 2);

@@ -5,11 +5,12 @@ use std::io::Write;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use crate::world::{Node, OUTSIDE, World, ask_udp, read_line, rules_config, tally};
 use trierarch_network::ingress_peer::{self, GATEWAY_PORT};
 use trierarch_network::{
     Cidr, Endpoint, Protocol, Service, ServiceKey, ServicePort, ServiceRules, ServiceSnapshot, TrafficPolicy, policy,
 };
+
+use crate::world::{Node, OUTSIDE, World, ask_udp, read_line, rules_config, tally};
 
 const VIRTUAL: Ipv4Addr = Ipv4Addr::new(10, 96, 7, 7);
 const EXTERNAL: Ipv4Addr = Ipv4Addr::new(10, 131, 0, 77);

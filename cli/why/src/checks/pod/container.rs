@@ -6,7 +6,7 @@ use serde_json::Value;
 use trierarch_api::json::{items, number, str_field};
 use trierarch_api::pod_resources::is_sidecar;
 
-use crate::checks::SLOW_SECONDS;
+use crate::checks::delays::SLOW_SECONDS;
 use crate::finding::{Cause, Finding, Fix};
 use crate::snapshot::item::Item;
 use crate::snapshot::{Query, kinds};

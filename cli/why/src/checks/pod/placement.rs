@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use trierarch_api::json::{flag, items, members, str_field, texts};
 use trierarch_api::placement::{meets_affinity, selects_node, tolerates};
+use trierarch_api::volumes::claim_names;
 
-use super::scheduling::{REQUIRED, claims};
 use crate::checks::node;
 use crate::finding::{Cause, Finding, Fix};
 use crate::fixes::renames;
@@ -290,4 +290,10 @@ pub(super) fn misplaced_claim<'a>(view: &View<'a>, pod: &'a Item) -> Option<Find
         obstacle(view, pod, &usable)?.because(format!("The pod cannot move, because {places}."))
     };
     Some(Finding { chain, ..finding })
+}
+
+pub(super) const REQUIRED: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+
+pub(super) fn claims<'a>(view: &View<'a>, pod: &'a Item) -> impl Iterator<Item = &'a Item> {
+    claim_names(pod.json()).filter_map(|name| view.get("PersistentVolumeClaim", &pod.namespace, &name).found())
 }

@@ -3,10 +3,11 @@
 
 mod auditing;
 
-use crate::support::Standalone;
-use crate::support::client::{Client, Response, Who, whole};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
+
+use crate::support::Standalone;
+use crate::support::client::{Client, Response, Who, whole};
 
 struct Caller {
     client: Client,
@@ -87,25 +88,7 @@ async fn objects_are_created_updated_listed_watched_and_deleted() {
         created["metadata"]["uid"].is_string() && created["metadata"]["resourceVersion"].is_string(),
         "{created}"
     );
-    let (code, duplicate) = client.post(MAPS, config_map("one", "1")).await;
-    assert_eq!(
-        (code, duplicate["message"].as_str()),
-        (409, Some("configmaps \"one\" already exists"))
-    );
-    let (code, missing) = client
-        .post("/api/v1/namespaces/nowhere/configmaps", config_map("one", "1"))
-        .await;
-    assert_eq!(
-        (code, missing["message"].as_str()),
-        (404, Some("namespaces \"nowhere\" not found"))
-    );
-    let (code, _) = client.post(&format!("{MAPS}?dryRun=All"), config_map("dry", "1")).await;
-    assert_eq!(code, 201);
-    assert_eq!(
-        client.get(&format!("{MAPS}/dry")).await.0,
-        404,
-        "a dry run stores nothing"
-    );
+    duplicates_and_dry_runs_store_nothing(&client).await;
 
     // Update and conflict.
     let mut stale = created.clone();
@@ -171,20 +154,7 @@ async fn objects_are_created_updated_listed_watched_and_deleted() {
         "{rest}"
     );
 
-    // A document is cached permanently only under the URL that the index lists.
-    let (_, index) = client.get("/openapi/v3").await;
-    let address = index["paths"]["apis/coordination.k8s.io/v1"]["serverRelativeURL"]
-        .as_str()
-        .expect("an address");
-    let (cacheable, other) = (
-        client.raw("GET", address, &[], "").await,
-        client.raw("GET", &format!("{address}0"), &[], "").await,
-    );
-    assert!(
-        cacheable.headers()["cache-control"] == "public, immutable"
-            && cacheable.headers()["expires"].as_bytes().ends_with(b" GMT")
-    );
-    assert!(other.headers()["cache-control"] == "no-cache, private" && !other.headers().contains_key("expires"));
+    documents_are_cached_by_url(&client).await;
 
     // Selectors.
     let (_, selected) = client.get(&format!("{MAPS}?labelSelector=a%3D2")).await;
@@ -202,7 +172,51 @@ async fn objects_are_created_updated_listed_watched_and_deleted() {
         (Some("DELETED"), Some("zzz"))
     );
 
-    // Finalizers delay removal.
+    finalizers_delay_removal(&client).await;
+    server.stop().await;
+}
+
+/// Sends the create requests that must not store an object. The ConfigMap `one` exists already.
+async fn duplicates_and_dry_runs_store_nothing(client: &Caller) {
+    let (code, duplicate) = client.post(MAPS, config_map("one", "1")).await;
+    assert_eq!(
+        (code, duplicate["message"].as_str()),
+        (409, Some("configmaps \"one\" already exists"))
+    );
+    let (code, missing) = client
+        .post("/api/v1/namespaces/nowhere/configmaps", config_map("one", "1"))
+        .await;
+    assert_eq!(
+        (code, missing["message"].as_str()),
+        (404, Some("namespaces \"nowhere\" not found"))
+    );
+    let (code, _) = client.post(&format!("{MAPS}?dryRun=All"), config_map("dry", "1")).await;
+    assert_eq!(code, 201);
+    assert_eq!(
+        client.get(&format!("{MAPS}/dry")).await.0,
+        404,
+        "a dry run stores nothing"
+    );
+}
+
+/// A document is cached permanently only under the URL that the index lists.
+async fn documents_are_cached_by_url(client: &Caller) {
+    let (_, index) = client.get("/openapi/v3").await;
+    let address = index["paths"]["apis/coordination.k8s.io/v1"]["serverRelativeURL"]
+        .as_str()
+        .expect("an address");
+    let (cacheable, other) = (
+        client.raw("GET", address, &[], "").await,
+        client.raw("GET", &format!("{address}0"), &[], "").await,
+    );
+    assert!(
+        cacheable.headers()["cache-control"] == "public, immutable"
+            && cacheable.headers()["expires"].as_bytes().ends_with(b" GMT")
+    );
+    assert!(other.headers()["cache-control"] == "no-cache, private" && !other.headers().contains_key("expires"));
+}
+
+async fn finalizers_delay_removal(client: &Caller) {
     let held = json!({"metadata": {"name": "held", "finalizers": ["example.com/x"]}});
     client.post(MAPS, held).await;
     let (code, pending) = client
@@ -219,7 +233,6 @@ async fn objects_are_created_updated_listed_watched_and_deleted() {
         )
         .await;
     assert_eq!(client.get(&format!("{MAPS}/held")).await.0, 404);
-    server.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -5,13 +5,14 @@ mod revoked;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::support::Standalone;
-use crate::support::client::{Client, Connection, Who, whole};
 use actix_web::{HttpRequest, web};
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use trierarch_apiserver::ApiServer;
 use trierarch_apiserver::config::Extra;
+
+use crate::support::Standalone;
+use crate::support::client::{Client, Connection, Who, whole};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 /// Everything here takes milliseconds; only a failing test waits this long.

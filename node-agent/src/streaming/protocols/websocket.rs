@@ -1,0 +1,269 @@
+//! Channels of exec, attach and port-forward over a WebSocket.
+
+use std::time::Duration;
+
+use futures::{SinkExt, StreamExt};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::tcp::OwnedReadHalf;
+use tokio::sync::mpsc;
+use tokio_tungstenite::WebSocketStream;
+use tokio_tungstenite::tungstenite::Message;
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
+
+pub use crate::deprecated::streaming_websocket::*;
+use crate::live;
+use crate::streaming::channels::{self, CLOSE, Dialect, ERROR, Encoded, RESIZE, STDIN};
+use crate::streaming::remote::{CHUNK, In, Out, SessionChannels};
+use crate::task::Task;
+
+/// The maximum size of a message. Clients send standard input in chunks of a few kilobytes, or all available input at
+/// once. Spec: Go's x/net/websocket accepts 32 MB.
+const MESSAGE_BYTES_MAX: usize = 32 << 20;
+/// The time that an old kubectl gets to create its streams.
+const STREAM_SETUP_TIME: Duration = Duration::from_millis(100);
+
+/// A server's end of an upgraded connection.
+pub type Socket = WebSocketStream<TokioIo<Upgraded>>;
+
+/// Takes over an upgraded connection.
+pub async fn accept(upgraded: Upgraded) -> Socket {
+    let config = WebSocketConfig::default()
+        .max_message_size(Some(MESSAGE_BYTES_MAX))
+        .max_frame_size(Some(MESSAGE_BYTES_MAX));
+    WebSocketStream::from_raw_socket(TokioIo::new(upgraded), Role::Server, Some(config)).await
+}
+
+/// Returns a close frame with the normal code. Clients treat any other code, or none, as a failure.
+fn normal_close() -> Message {
+    Message::Close(Some(CloseFrame {
+        code: CloseCode::Normal,
+        reason: "".into(),
+    }))
+}
+
+fn channel_message(channel: u8, data: &[u8]) -> Message {
+    let mut message = Vec::with_capacity(data.len() + 1);
+    message.push(channel);
+    message.extend_from_slice(data);
+    Message::binary(message)
+}
+
+fn message(dialect: Dialect, channel: u8, data: &[u8]) -> Message {
+    match dialect.encode(channel, data) {
+        Encoded::Binary(bytes) => Message::binary(bytes),
+        Encoded::Text(text) => Message::text(text),
+    }
+}
+
+/// Returns how long the first message to a client must wait.
+///
+/// These versions of kubectl start to read before they have created their streams, and discard what arrives in between,
+/// even the exit status. No message says when they are ready, and their reader replies to a ping earlier.
+pub(crate) fn first_message_delay(headers: &http::HeaderMap) -> Option<Duration> {
+    let (_, version) = headers.get("user-agent")?.to_str().ok()?.split_once("/v1.")?;
+    let minor: u32 = version.split_once('.')?.0.parse().ok()?;
+    ((29..=33).contains(&minor) && version.contains(" kubernetes/")).then_some(STREAM_SETUP_TIME)
+}
+
+/// Serves an exec or attach session until the process exits or the client disconnects.
+pub async fn serve_session(socket: Socket, session: SessionChannels, dialect: Dialect) {
+    let (mut sink, mut stream) = socket.split();
+    let SessionChannels { input, mut output } = session;
+    // An empty message signals that the connection is established. Every client has the error channel, whichever
+    // streams it requested.
+    if sink.send(message(dialect, ERROR, b"")).await.is_err() {
+        return;
+    }
+    let reading = async move {
+        while let Some(Ok(message)) = stream.next().await {
+            let decoded = match &message {
+                Message::Binary(data) => dialect.decode(data),
+                Message::Text(text) => dialect.decode(text.as_ref()),
+                Message::Close(_) => break,
+                _ => continue,
+            };
+            let event = match decoded {
+                Some((STDIN, mut rest)) if !rest.is_empty() => {
+                    // Queue small chunks that share the message's memory. The next message is read only once all chunks
+                    // are queued.
+                    while rest.len() > CHUNK {
+                        let _ = input.send(In::Stdin(rest.split_to(CHUNK))).await;
+                    }
+                    In::Stdin(rest)
+                }
+                Some((RESIZE, rest)) => match channels::parse_size(&rest) {
+                    Some((width, height)) => In::Resize(width, height),
+                    None => continue,
+                },
+                Some((CLOSE, rest)) if rest.first() == Some(&STDIN) => In::CloseStdin,
+                _ => continue,
+            };
+            if input.send(event).await.is_err() {
+                // The process accepts no more input, but its output continues.
+                continue;
+            }
+        }
+    };
+    let writing = async {
+        while let Some(out) = output.recv().await {
+            let (outgoing, is_last) = match out {
+                Out::Data(channel, data) => (Some(message(dialect, channel, &data)), false),
+                Out::Status(status) => (
+                    dialect
+                        .final_message(&status)
+                        .map(|payload| message(dialect, ERROR, &payload)),
+                    true,
+                ),
+            };
+            if let Some(outgoing) = outgoing
+                && sink.send(outgoing).await.is_err()
+            {
+                break;
+            }
+            if is_last {
+                break;
+            }
+        }
+    };
+    tokio::select! {
+        () = writing => {}
+        // The client has disconnected. If the process is silent, no failed write would ever reveal that.
+        () = reading => {}
+    }
+    drop(output);
+    let _ = sink.send(normal_close()).await;
+    let _ = sink.close().await;
+}
+
+/// Serves a port-forward session with two channels per port, data and error. The first message on each channel holds
+/// the port number. The session ends when the client disconnects, or when the connections to all ports have ended.
+pub async fn forward_channels(
+    socket: WebSocketStream<impl AsyncRead + AsyncWrite + Unpin>,
+    ports: Vec<u16>,
+    dial: impl AsyncFn(u16) -> std::io::Result<tokio::net::TcpStream>,
+) {
+    let (mut sink, mut stream) = socket.split();
+    let (to_client, mut messages) = mpsc::channel::<Message>(16);
+    let (mut readers, mut writers) = (Vec::new(), Vec::new());
+    for (index, port) in ports.iter().enumerate() {
+        let Ok(data_channel) = u8::try_from(index * 2) else {
+            return;
+        };
+        for channel in [data_channel, data_channel + 1] {
+            if sink.send(channel_message(channel, &port.to_le_bytes())).await.is_err() {
+                return;
+            }
+        }
+        match dial(*port).await {
+            Ok(tcp) => {
+                let (read, write) = tcp.into_split();
+                writers.push(Some(write));
+                readers.push(Task::spawn(read_port(read, data_channel, to_client.clone())));
+            }
+            Err(error) => {
+                writers.push(None);
+                let _ = sink
+                    .send(channel_message(data_channel + 1, error.to_string().as_bytes()))
+                    .await;
+            }
+        }
+    }
+    drop(to_client);
+    // The directions are independent, because a server may read more only after its output has been read.
+    let writing = async {
+        while let Some(message) = messages.recv().await
+            && sink.send(message).await.is_ok()
+        {}
+    };
+    let reading = async {
+        while let Some(Ok(message)) = stream.next().await
+            && !message.is_close()
+        {
+            if let Message::Binary(data) = message
+                && let Some((channel, rest)) = data.split_first()
+                && channel % 2 == 0
+                && let Some(connection) = writers.get_mut(usize::from(channel / 2))
+                && let Some(writer) = connection
+                && writer.write_all(rest).await.is_err()
+            {
+                *connection = None;
+            }
+        }
+    };
+    tokio::select! {
+        () = writing => {}
+        () = reading => {}
+    }
+    drop((readers, writers));
+    let _ = sink.send(normal_close()).await;
+    let _ = sink.close().await;
+}
+
+async fn read_port(mut connection: OwnedReadHalf, channel: u8, to_client: mpsc::Sender<Message>) {
+    let _counted = live::FORWARDED_CONNECTIONS.count();
+    let mut buffer = vec![0; CHUNK];
+    while let Ok(count @ 1..) = connection.read(&mut buffer).await
+        && to_client.send(channel_message(channel, &buffer[..count])).await.is_ok()
+    {}
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::DuplexStream;
+    use tokio::net::{TcpListener, TcpStream};
+
+    use super::*;
+
+    async fn connect() -> [WebSocketStream<DuplexStream>; 2] {
+        let (client, server) = tokio::io::duplex(CHUNK);
+        [
+            WebSocketStream::from_raw_socket(client, Role::Client, None).await,
+            WebSocketStream::from_raw_socket(server, Role::Server, None).await,
+        ]
+    }
+
+    #[test]
+    fn only_an_old_kubectl_waits_for_its_first_message() {
+        for (agent, waits) in [
+            ("kubectl/v1.32.4 (linux/amd64) kubernetes/4cb5f07", true),
+            ("kubectl.exe/v1.30.0 (windows/amd64) kubernetes/7c48c2b", true),
+            ("kubectl/v1.37.2 (linux/amd64) kubernetes/unknown", false),
+            ("other/v1.32.0", false),
+        ] {
+            let mut headers = http::HeaderMap::new();
+            headers.insert("user-agent", http::HeaderValue::from_static(agent));
+            assert_eq!(first_message_delay(&headers).is_some(), waits, "{agent}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_port_forward_lasts_until_its_last_connection_ends() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let [mut client, server] = connect().await;
+        let forward = forward_channels(server, vec![80, 81], async |_| TcpStream::connect(address).await);
+        let check = async {
+            drop(listener.accept().await.unwrap());
+            let mut second = listener.accept().await.unwrap().0;
+            for (channel, port) in [(0, 80), (1, 80), (2, 81), (3, 81)] {
+                assert_eq!(
+                    client.next().await.unwrap().unwrap(),
+                    channel_message(channel, &[port, 0])
+                );
+            }
+            for byte in 0..4 {
+                client.send(channel_message(0, b"for the closed port")).await.unwrap();
+                client.send(channel_message(2, &[byte])).await.unwrap();
+                assert_eq!(second.read_u8().await.unwrap(), byte);
+                second.write_u8(byte).await.unwrap();
+                assert_eq!(client.next().await.unwrap().unwrap(), channel_message(2, &[byte]));
+            }
+            drop(second);
+            assert_eq!(client.next().await.unwrap().unwrap(), normal_close());
+        };
+        tokio::join!(forward, check);
+    }
+}
