@@ -1,6 +1,7 @@
 //! Structural checks that clippy cannot make: file layout, allowed dependencies, the keys with which code reads JSON,
 //! and that docs/ARCHITECTURE.md lists every crate.
 
+mod dependencies;
 mod json_keys;
 
 use std::path::{Path, PathBuf};

@@ -147,7 +147,7 @@ pub(crate) struct Node {
     pub(crate) pods: PodNetwork,
     pub(crate) config: PodNetworkConfig,
     pub(crate) services: ServiceRules,
-    folder: tempfile::TempDir,
+    _folder: tempfile::TempDir,
 }
 
 impl Node {
@@ -171,7 +171,7 @@ impl Node {
             pods,
             config,
             services,
-            folder,
+            _folder: folder,
         }
     }
 
