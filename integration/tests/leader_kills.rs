@@ -3,7 +3,7 @@
 //! short.
 //!
 //! ```text
-//! cargo test --package trierarch-integration --test leader_kills -- [--kills 5] [--pauses 1] [--transfers 2] [--clients 6]
+//! cargo test --workspace --test leader_kills -- [--kills 5] [--pauses 1] [--transfers 2] [--clients 6]
 //! ```
 //!
 //! Clients are spread over all masters, so in each round some lose only the leader and others lose the master that they

@@ -2,7 +2,7 @@
 //! must keep their leader and term, and clients must keep writing with linearizable results.
 //!
 //! ```text
-//! cargo test --package trierarch-integration --test steady -- [--minutes 0.33] [--clients 3]
+//! cargo test --workspace --test steady -- [--minutes 0.33] [--clients 3]
 //! ```
 //!
 //! CI runs the short form; `integration/long steady` runs for an hour. The requirement is that no election happens

@@ -5,7 +5,7 @@
 //! inputs). [`growth`] has scalable inputs whose cost must grow linearly, and [`places`] derives more of them from the
 //! schemas.
 //!
-//! `cargo test -p trierarch-api-fuzz` runs a fixed number of inputs. The binary runs any number of inputs from any
+//! `./test fuzz` runs a fixed number of inputs. The binary runs any number of inputs from any
 //! seed, or a single file.
 
 pub mod corpus;

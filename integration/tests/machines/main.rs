@@ -2,7 +2,7 @@
 //! the other software on the host. If it cannot work, `up` must report the reason before it creates anything.
 //!
 //! ```text
-//! cargo test --package trierarch-integration --test machines -- [PART OF A MACHINE'S NAME]
+//! cargo test --workspace --test machines -- [PART OF A MACHINE'S NAME]
 //! ```
 //!
 //! Each host is set up by a short bash script in its own network, mount and PID namespaces, so nothing outside them

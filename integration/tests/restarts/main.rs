@@ -2,7 +2,7 @@
 //! of `up` and corrupt stores, and that it starts from the data directory of the first release.
 //!
 //! ```text
-//! cargo test --package trierarch-integration --test restarts -- [PART OF A STEP'S NAME] [--cuts N] [--seed N]
+//! cargo test --workspace --test restarts -- [PART OF A STEP'S NAME] [--cuts N] [--seed N]
 //! ```
 //!
 //! Environment variables: `KUBECTL`, `TRIERARCH_BINARY`.

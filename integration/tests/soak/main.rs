@@ -2,7 +2,7 @@
 //! than before.
 //!
 //! ```text
-//! cargo test --package trierarch-integration --test soak -- [--minutes 60] [--pods 10000]
+//! cargo test --workspace --test soak -- [--minutes 60] [--pods 10000]
 //! ```
 //!
 //! Without options this is the short form, which runs in CI and does not check CPU time. `integration/long soak` runs

@@ -3,7 +3,7 @@
 //! must be linearizable, and the cluster must recover on its own within a time limit.
 //!
 //! ```text
-//! cargo test --package trierarch-integration --test store_faults -- [PART OF A STEP'S NAME] [--long] [--seed N]
+//! cargo test --workspace --test store_faults -- [PART OF A STEP'S NAME] [--long] [--seed N]
 //! ```
 //!
 //! The masters keep their stores on `trierarch-faultfs` file systems, and their simulated hosts reboot after a power

@@ -2,7 +2,7 @@
 //! messages and objects.
 //!
 //! The sequences are in `integration/recorded/*.yaml`. The responses of Kubernetes are next to them in `*.answers`, one
-//! line per step. To record again, run `TRIERARCH_RECORD=KUBECONFIG cargo test -p trierarch-apiserver --test recorded`
+//! line per step. To record again, run `TRIERARCH_RECORD=KUBECONFIG cargo test --workspace --test recorded`
 //! against an API server without controllers. `TRIERARCH_SEQUENCE=NAME` limits a run to one file.
 
 #[path = "../support/mod.rs"]

@@ -6,7 +6,7 @@
 //! the `labs` flags `--unset` and `--reset`:
 //!
 //! ```text
-//! BUILDKIT_HOST=unix://SOCKET cargo test -p trierarch-images --lib record_what_buildkit_makes -- --ignored
+//! BUILDKIT_HOST=unix://SOCKET cargo test --workspace --lib record_what_buildkit_makes -- --ignored
 //! ```
 
 use std::fmt::Write as _;
