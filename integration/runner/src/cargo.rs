@@ -23,7 +23,7 @@ pub(crate) struct Workspace {
 /// One run of cargo.
 pub(crate) struct Stage {
     title: &'static str,
-    targets: Vec<String>,
+    arguments: Vec<String>,
     /// Whether this stage builds the end-to-end suites. Any other stage runs beside tests.
     is_end_to_end: bool,
 }
@@ -72,22 +72,25 @@ impl Workspace {
     /// Returns the runs of cargo, in order. All build the whole workspace with its tests' features, so that no crate is
     /// compiled twice.
     pub(crate) fn stages(&self, is_quick: bool) -> Vec<Stage> {
-        let suites = self.suites.iter().map(|name| format!("--test={name}"));
-        let end_to_end = Stage {
-            title: "the programs and the end-to-end suites",
-            targets: suites.chain(["--bins".to_owned()]).collect(),
-            is_end_to_end: true,
-        };
-        let others = Stage {
-            title: "the other tests",
-            targets: vec!["--tests".to_owned(), "--examples".to_owned()],
+        let stage = |title, words: &str| Stage {
+            title,
+            arguments: words.split(' ').map(str::to_owned).collect(),
             is_end_to_end: false,
         };
-        if is_quick {
-            vec![others]
-        } else {
-            vec![end_to_end, others]
-        }
+        let suites = String::from_iter(self.suites.iter().map(|name| format!(" --test={name}")));
+        let end_to_end = Stage {
+            is_end_to_end: true,
+            ..stage(
+                "the programs and the end-to-end suites",
+                &format!("build --keep-going --bins{suites}"),
+            )
+        };
+        // Left to itself, cargo builds the store's unit tests last, and they wait for minutes.
+        let others = [
+            stage("the libraries' unit tests", "test --no-run --lib"),
+            stage("the other tests", "build --keep-going --tests --examples"),
+        ];
+        (!is_quick).then_some(end_to_end).into_iter().chain(others).collect()
     }
 
     /// Runs a stage, and passes each of its test programs to `compiled` as soon as it can run.
@@ -114,13 +117,11 @@ impl Workspace {
         if !stage.is_end_to_end {
             command.args(["sh", "-c", IN_BACKGROUND, "sh"]);
         }
-        command.args(["build", "--workspace", "--keep-going", "--message-format=json"]);
+        command
+            .args(&stage.arguments)
+            .args(["--workspace", "--message-format=json"]);
         command.args((!stage.is_end_to_end).then_some("--quiet"));
-        let mut child = command
-            .args(&stage.targets)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()?;
+        let mut child = command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
         let mut suites = Vec::new();
         for line in BufReader::new(child.stdout.take().expect("the output is piped")).lines() {
             let message: Value = serde_json::from_str(&line?).unwrap_or_default();
@@ -145,8 +146,9 @@ impl Workspace {
         let target = text(&message["target"]["name"]);
         let (name, class) = match text(&message["target"]["kind"][0]) {
             "test" => (format!("{directory}:{target}"), Class::of(&directory, target)),
-            _ if message["profile"]["test"] == true => (directory.clone(), Class::Plain),
-            _ => return None,
+            _ if message["profile"]["test"] != true => return None,
+            "lib" => (directory.clone(), Class::Plain),
+            _ => (format!("{directory}:{target}"), Class::Plain),
         };
         Some(Program {
             name,

@@ -17,6 +17,7 @@ mod queue;
 mod report;
 mod transcript;
 
+use std::collections::BTreeSet;
 use std::process::ExitCode;
 use std::sync::mpsc;
 use std::{io, thread};
@@ -68,8 +69,14 @@ fn main() -> io::Result<ExitCode> {
     let mut stages_left = stages.len();
     let builder = sender.clone();
     thread::spawn(move || {
+        // A stage also reports the programs that an earlier one has built.
+        let mut known = BTreeSet::new();
         for stage in stages {
-            let build = workspace.build(&stage, &mut |program| drop(builder.send(Event::Compiled(program))));
+            let build = workspace.build(&stage, &mut |program| {
+                if known.insert(program.name.clone()) {
+                    drop(builder.send(Event::Compiled(program)));
+                }
+            });
             drop(builder.send(Event::Built(build)));
         }
     });

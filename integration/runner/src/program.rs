@@ -2,18 +2,19 @@
 
 use std::path::PathBuf;
 
-/// The end-to-end suites in the order in which they start. The longest come first, so that none runs alone at the end.
-/// The suites that are not listed are short.
-const SUITE_ORDER: [&str; 9] = [
-    "applications",
-    "real_machines",
-    "store_faults",
-    "ui",
-    "cluster_faults",
-    "user_sequence",
-    "restarts",
-    "outages",
-    "kubectl_compatible",
+/// The programs that take longest. They start first, so that none runs alone at the end.
+const LONGEST: [&str; 11] = [
+    "integration:applications",
+    "integration:real_machines",
+    "integration:store_faults",
+    "integration:ui",
+    "integration:cluster_faults",
+    "integration:restarts",
+    "integration:user_sequence",
+    "integration:kubectl_compatible",
+    "integration:outages",
+    "raft",
+    "controlplane/apiserver:api",
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -46,7 +47,7 @@ impl Class {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Program {
-    /// The package's directory, followed by `:` and the target's name unless the program has unit tests.
+    /// The package's directory, followed by `:` and the target's name unless the program has a library's unit tests.
     pub(crate) name: String,
     pub(crate) class: Class,
     pub(crate) package_dir: PathBuf,
@@ -56,9 +57,8 @@ pub(crate) struct Program {
 impl Program {
     /// Returns a key that is lower for the programs that start earlier.
     pub(crate) fn rank(&self) -> (Class, usize) {
-        let target = self.name.strip_prefix("integration:");
-        let position = SUITE_ORDER.iter().position(|suite| Some(*suite) == target);
-        (self.class, position.unwrap_or(SUITE_ORDER.len()))
+        let position = LONGEST.iter().position(|name| *name == self.name);
+        (self.class, position.unwrap_or(LONGEST.len()))
     }
 
     pub(crate) fn log_name(&self) -> String {

@@ -340,7 +340,8 @@ fn a_node_that_cannot_use_the_api_while_others_can_gets_no_pods_and_is_lost_late
                 liveness.cannot_renew("b")
             }
             world.settle();
-            let is_cut_off = do_others_renew && (10..50).contains(&second);
+            // After 11 s, the other node has used the API for 10 s.
+            let is_cut_off = do_others_renew && (11..50).contains(&second);
             assert_eq!(is_ready(&world.node("a")), second < 50 && !is_cut_off, "{second} s");
             if is_cut_off {
                 assert_eq!(world.taints("a"), ["node.kubernetes.io/not-ready:NoSchedule"]);
