@@ -2,8 +2,8 @@
 # ./trierarch sources this file, after prepare.sh.
 # shellcheck shell=bash
 
-# The CPU time of the first build, as a multiple of that of `sample_millis`. docs/PERFORMANCE.md has the measurement.
-PROGRAM_SAMPLES=2500 ROCKSDB_SAMPLES=600
+# The CPU time of the first build, as a multiple of that of `sample_millis`.
+PROGRAM_SAMPLES=3000 ROCKSDB_SAMPLES=600
 # The build cannot keep more cores than this busy, because the largest crates depend on each other.
 USEFUL_CORES=5
 PROGRESS_SECONDS=30
