@@ -6,8 +6,6 @@ use anyhow::{Result, bail};
 
 /// The polling interval. Other processes do not notify the test when their state changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
-/// The longest pause that an expensive check causes.
-const POLL_INTERVAL_MAX: Duration = Duration::from_millis(400);
 
 /// Returns the current time, for measuring durations.
 #[expect(clippy::disallowed_methods, reason = "end-to-end tests measure real time")]
@@ -35,7 +33,6 @@ pub fn until_every<T>(
 ) -> Result<(T, Duration)> {
     let start = now();
     loop {
-        let began = now();
         let seen = match check() {
             Ok(value) => return Ok((value, start.elapsed())),
             Err(error) => error,
@@ -43,9 +40,7 @@ pub fn until_every<T>(
         if start.elapsed() > timeout {
             bail!("waited {} s for {what}; last seen: {seen:#}", timeout.as_secs());
         }
-        // Most checks start kubectl. During a long wait, they would otherwise take most of a core.
-        let pause = (3 * began.elapsed()).min(start.elapsed() / 4).min(POLL_INTERVAL_MAX);
         #[expect(clippy::disallowed_methods, reason = "polls another process, bounded by `timeout`")]
-        std::thread::sleep(pause.max(interval));
+        std::thread::sleep(interval);
     }
 }
