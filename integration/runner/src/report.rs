@@ -82,6 +82,10 @@ impl Report {
 
     /// Prints the summary. `./test` reads its last line.
     pub(crate) fn finish(mut self) -> ExitCode {
+        if self.tests.is_empty() {
+            self.failed += 1;
+            self.failures.push("no test has run".to_owned());
+        }
         println!("== slowest tests");
         self.tests.sort();
         for (time, test) in self.tests.iter().rev().take(SLOWEST) {
@@ -96,5 +100,15 @@ impl Report {
         } else {
             ExitCode::FAILURE
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_without_any_test_fails() {
+        assert_eq!(Report::new(false).finish(), ExitCode::FAILURE);
     }
 }
