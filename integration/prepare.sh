@@ -52,6 +52,15 @@ is_new_enough() { [ -n "$1" ] && printf '%s\n' "$(required_rust)" "$1" | sort -V
 
 is_reference_rust() { [ "$(rust_release)" = "$(required_rust)" ]; }
 
+# Selects the release of Rust that enforces the lints, if rustup has it and the user has chosen no other.
+prefer_reference_rust() {
+  [ -z "${RUSTUP_TOOLCHAIN:-}" ] && ! is_reference_rust || return 0
+  local toolchain
+  for toolchain in $(rustup toolchain list 2>/dev/null | cut -d' ' -f1); do
+    if [ "$(rust_release rustup run "$toolchain")" = "$(required_rust)" ]; then export RUSTUP_TOOLCHAIN=$toolchain; return; fi
+  done
+}
+
 # Selects a compiler that is new enough. Prefers one that is installed, because not every machine can download another.
 select_rust() {
   is_new_enough "$(rust_release)" && return
