@@ -15,6 +15,7 @@ var (
 	duration = flag.Duration("time", time.Second, "duration of one round")
 	rounds   = flag.Int("rounds", 5, "number of rounds; the median is reported")
 	rows     = flag.String("rows", "", "regular expression that selects rows by title (default: all rows)")
+	counts   = flag.String("connections", "1,16,64", "numbers of connections for the requests to single objects")
 	verbose  = flag.Bool("verbose", false, "print the measurements behind each ratio")
 	schedule = flag.String("schedule", "", "scheduler workload to run instead of the API benchmarks")
 	third    = flag.String("third", "", "address and port of Trierarch's third master, which the restart benchmark kills")

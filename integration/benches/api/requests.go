@@ -4,7 +4,10 @@ package main
 import (
 	"bytes"
 	"fmt"
+	"log"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 )
@@ -62,13 +65,24 @@ func (s *server) load(do operation, k kind, path string, clients int) []float64 
 
 func ms(time time.Duration) float64 { return time.Seconds() * 1000 }
 
+func connectionCounts() (all []int) {
+	for word := range strings.SplitSeq(*counts, ",") {
+		count, err := strconv.Atoi(word)
+		if err != nil || count < 1 {
+			log.Fatal("-connections must be positive numbers with commas between them, and not ", *counts)
+		}
+		all = append(all, count)
+	}
+	return all
+}
+
 func requests() {
 	printHeader("Request", "Connections", "Trierarch, requests/s", "Rate ratio", "p99 ratio", "CPU ratio")
 	for _, k := range []kind{configMaps, pods(0, false)} {
 		paths := each(func(s *server) string { return s.namespace(k) })
 		for _, name := range []string{"create", "update", "patch", "apply", "get"} {
 			if title := name + " " + k.title; wanted(title) {
-				for _, clients := range []int{1, 16, 64} {
+				for _, clients := range connectionCounts() {
 					printLoad(title, clients, measure(func(s *server) []float64 { return s.load(operations[name], k, paths[s], clients) }))
 				}
 			}
