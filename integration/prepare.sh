@@ -145,6 +145,22 @@ prepare_tests() {
     wireguard-go:wireguard-go
 }
 
+# conda_install PREFIX ARGUMENT...: installs packages from conda-forge in a directory of their own.
+conda_install() { micromamba create --yes --quiet --override-channels --channel conda-forge --prefix "$@" >&2; }
+
+# conda_prefix ARGUMENT...: prints a directory in the cache that has these packages from conda-forge, and installs them
+# if they are missing.
+conda_prefix() {
+  local prefix
+  prefix=${TRIERARCH_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/trierarch}/conda-$(sha256sum <<<"$*" | cut -c1-12)
+  if [ ! -e "$prefix/.complete" ]; then
+    command -v micromamba >/dev/null || { say "micromamba is missing; it is needed to install these from conda-forge: $*"; return 1; }
+    say "installing from conda-forge: $*"
+    mkdir -p "${prefix%/*}" && rm -rf "$prefix" && conda_install "$prefix" "$@" && touch "$prefix/.complete" || return
+  fi
+  echo "$prefix"
+}
+
 # Prints the path of MinIO, the S3 server of the backup tests. Installs it in the cache if it is missing.
 s3_server() {
   local prefix=${TRIERARCH_CACHE:-$HOME/.cache/trierarch}/minio
@@ -154,7 +170,7 @@ s3_server() {
       mkdir -p "$prefix/bin" && ln -s "$(command -v minio)" "$prefix/bin/minio"
     elif command -v micromamba >/dev/null; then
       say 'installing MinIO from conda-forge'
-      micromamba create --yes --quiet --prefix "$prefix" --override-channels --channel conda-forge minio-server >&2
+      conda_install "$prefix" minio-server
     elif command -v go >/dev/null; then
       say 'building MinIO, which takes several minutes'
       GOBIN=$prefix/bin CGO_ENABLED=0 nice go install github.com/minio/minio@latest >&2
