@@ -1,8 +1,10 @@
 //! Structural checks that clippy cannot make: file layout, allowed dependencies, the keys with which code reads JSON,
-//! and that docs/ARCHITECTURE.md lists every crate.
+//! the links between documents, and that docs/ARCHITECTURE.md lists every crate.
 
 mod dependencies;
 mod json_keys;
+mod links;
+mod regressions;
 
 use std::path::{Path, PathBuf};
 
@@ -12,23 +14,29 @@ fn root() -> PathBuf {
     Path::new(&package).join("..")
 }
 
-/// Returns all of the workspace's own Rust files.
-fn sources() -> Vec<PathBuf> {
-    fn walk(directory: &Path, found: &mut Vec<PathBuf>) {
-        for entry in std::fs::read_dir(directory).expect("readable").flatten() {
+/// Returns the files whose names have this ending, outside hidden folders and those that are named in `skipped`.
+fn files(ending: &str, skipped: &[&str]) -> Vec<PathBuf> {
+    let (mut folders, mut found) = (vec![root()], Vec::new());
+    while let Some(folder) = folders.pop() {
+        for entry in std::fs::read_dir(folder).expect("readable").flatten() {
             let path = entry.path();
             let name = entry.file_name().to_string_lossy().into_owned();
-            if path.is_dir() && !name.starts_with('.') && !["target", "rootfs", "docs"].contains(&name.as_str()) {
-                walk(&path, found);
-            } else if name.ends_with(".rs") {
+            // docs/demo/shop/prepare makes several root file systems.
+            let is_skipped = name.starts_with('.') || name.starts_with("rootfs") || skipped.contains(&name.as_str());
+            if path.is_dir() && !is_skipped {
+                folders.push(path);
+            } else if name.ends_with(ending) {
                 found.push(path);
             }
         }
     }
-    let mut found = Vec::new();
-    walk(&root(), &mut found);
     assert!(found.len() > 100, "the walk sees the workspace");
     found
+}
+
+/// Returns all of the workspace's own Rust files.
+fn sources() -> Vec<PathBuf> {
+    files(".rs", &["target", "docs"])
 }
 
 fn text(path: &Path) -> String {
@@ -398,39 +406,4 @@ fn crates_depend_only_on_allowed_workspace_crates() {
             "{manifest} depends on {ours:?}"
         );
     }
-}
-
-#[test]
-fn relative_links_in_documents_lead_to_files() {
-    let folders = [
-        "",
-        "docs",
-        "docs/manual",
-        "docs/contributing",
-        "docs/decisions",
-        "docs/how-to",
-        "docs/lab",
-    ];
-    let entries = folders
-        .iter()
-        .flat_map(|folder| std::fs::read_dir(root().join(folder)).expect("readable").flatten());
-    let mut broken = Vec::new();
-    for page in entries
-        .map(|entry| entry.path())
-        .filter(|path| path.extension().is_some_and(|end| end == "md"))
-    {
-        let content = text(&page);
-        let targets = content
-            .split("](")
-            .skip(1)
-            .filter_map(|rest| rest.split([')', '#']).next());
-        let is_broken =
-            |target: &&str| !target.is_empty() && !target.contains("://") && !page.with_file_name(target).exists();
-        broken.extend(
-            targets
-                .filter(is_broken)
-                .map(|target| format!("{}: {target}", page.display())),
-        );
-    }
-    assert!(broken.is_empty(), "{broken:#?}");
 }
