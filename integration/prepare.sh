@@ -156,7 +156,8 @@ conda_prefix() {
   if [ ! -e "$prefix/.complete" ]; then
     command -v micromamba >/dev/null || { say "micromamba is missing; it is needed to install these from conda-forge: $*"; return 1; }
     say "installing from conda-forge: $*"
-    mkdir -p "${prefix%/*}" && rm -rf "$prefix" && conda_install "$prefix" "$@" && touch "$prefix/.complete" || return
+    mkdir -p "${prefix%/*}" && rm -rf "$prefix" && conda_install "$prefix" "$@" && touch "$prefix/.complete" ||
+      { say "the installation failed; to see why, run: micromamba create --dry-run -n test -c conda-forge ${*@Q}"; return 1; }
   fi
   echo "$prefix"
 }
