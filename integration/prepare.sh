@@ -156,8 +156,10 @@ conda_prefix() {
   if [ ! -e "$prefix/.complete" ]; then
     command -v micromamba >/dev/null || { say "micromamba is missing; it is needed to install these from conda-forge: $*"; return 1; }
     say "installing from conda-forge: $*"
-    mkdir -p "${prefix%/*}" && rm -rf "$prefix" && conda_install "$prefix" "$@" && touch "$prefix/.complete" ||
+    mkdir -p "${prefix%/*}" && rm -rf "$prefix" || return
+    conda_install "$prefix" "$@" ||
       { say "the installation failed; to see why, run: micromamba create --dry-run -n test -c conda-forge ${*@Q}"; return 1; }
+    touch "$prefix/.complete"
   fi
   echo "$prefix"
 }
