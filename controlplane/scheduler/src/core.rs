@@ -14,6 +14,7 @@ use crate::cluster::PodId;
 use crate::filters::{Refusal, fits};
 use crate::nominations::Nominations;
 use crate::place::{Placement, Search};
+use crate::placed_reader::PlacedReader;
 use crate::pod::PodInfo;
 use crate::preempt::preempt;
 use crate::queue::{ClusterEvent, Queue};
@@ -83,6 +84,7 @@ pub struct Core {
     pods_with_claims: BTreeMap<String, Arc<PodInfo>>,
     /// Whether [`PodInfo::labels`] of placed pods is filled in for callers of [`Core::nodes`].
     copies_labels: bool,
+    placed_reader: PlacedReader,
     shortfall: Option<String>,
     /// The pod of the last call of [`Core::next`].
     last_tried: Option<Arc<PodInfo>>,
@@ -105,6 +107,7 @@ impl Core {
             volumes: Volumes::default(),
             pods_with_claims: BTreeMap::new(),
             copies_labels: true,
+            placed_reader: PlacedReader::default(),
             shortfall: None,
             last_tried: None,
             set_aside: HashSet::new(),
@@ -138,9 +141,13 @@ impl Core {
             isolate(&node, || self.nodes.set_node(&node));
         }
         let (assumed, nominated) = (std::mem::take(&mut self.assumed), std::mem::take(&mut self.nominated));
-        for pod in view.list(&PODS, None) {
+        let pods = view.list(&PODS, None);
+        self.nodes.reserve(pods.len());
+        for pod in pods {
             match assumed.get(&pod.uid.0) {
                 Some(info) if info.node.is_some() && pod.pod().node.is_empty() => self.assume(Arc::clone(info)),
+                _ if pod.pod().is_finished() => {}
+                _ if !pod.pod().node.is_empty() => _ = isolate(&pod, || self.count_placed(&pod)),
                 _ => _ = isolate(&pod, || self.pod_changed(None, Some(&pod), now)),
             }
         }
@@ -273,30 +280,33 @@ impl Core {
     }
 
     fn placed_pod_changed(&mut self, old: Option<&Object>, pod: &Arc<Object>, now: Timestamp) {
-        let id = PodId::from_object(pod);
-        self.queue.remove(&id.uid);
-        self.nominated.remove(&id.uid, &mut self.nodes);
-        self.pods_with_claims.remove(&id.uid);
-        let (was_assumed, was_placed) = (self.assumed.remove(&id.uid).is_some(), self.nodes.is_placed(&id));
+        let uid = &pod.uid.0;
+        self.queue.remove(uid);
+        self.nominated.remove(uid, &mut self.nodes);
+        self.pods_with_claims.remove(uid);
+        let (was_assumed, was_placed) = (self.assumed.remove(uid).is_some(), self.nodes.has_pod(uid));
         // Compare with the labels that were counted, not with `old`. After a resync, changes arrive that the snapshot
         // already included.
-        let has_other_labels = self.nodes.labels().differ_from(pod);
-        let needs_recount =
-            !was_placed || was_assumed || has_other_labels || old.is_none_or(|old| affects_accounting(old, pod));
+        let needs_recount = !was_placed
+            || was_assumed
+            || self.nodes.labels().differ_from(pod)
+            || old.is_none_or(|old| affects_accounting(old, pod));
         if needs_recount {
-            self.nodes.unplace(&id);
-        }
-        self.nodes.labels_mut().set(pod);
-        if needs_recount {
-            let mut info = PodInfo::of_placed(pod);
-            if !self.copies_labels {
-                info.labels = BTreeMap::new();
-            }
-            self.nodes.place(&pod.pod().node, Arc::new(info));
+            self.nodes.unplace(&PodId::from_object(pod));
+            self.count_placed(pod);
+        } else {
+            self.nodes.labels_mut().set(pod);
         }
         if !was_placed || old.is_some_and(|old| old.labels != pod.labels) {
             self.queue.on_event(ClusterEvent::PodCame, now);
         }
+    }
+
+    /// Adds a bound pod that is not placed yet to its node.
+    fn count_placed(&mut self, pod: &Arc<Object>) {
+        self.nodes.labels_mut().set(pod);
+        let info = self.placed_reader.read(pod, self.copies_labels);
+        self.nodes.place(&pod.pod().node, info);
     }
 
     fn remove_pod(&mut self, pod: &Object, now: Timestamp) {
@@ -451,6 +461,11 @@ impl Core {
     /// Returns the scheduler's view of the nodes, including assumed and nominated pods.
     pub fn nodes(&self) -> &Nodes {
         &self.nodes
+    }
+
+    #[cfg(test)]
+    pub(crate) fn nodes_mut(&mut self) -> &mut Nodes {
+        &mut self.nodes
     }
 
     /// Returns the attempts so far to schedule a pod that is not bound yet.

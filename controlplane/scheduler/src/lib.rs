@@ -24,12 +24,13 @@ pub mod scores;
 mod shortfall;
 #[cfg(test)]
 mod tests;
+mod visits;
 mod volumes;
 mod writers;
 
 // The folders only group the files. Their modules are used through these paths.
 pub use self::cache::snapshot;
-use self::cache::{budgets, label_index, nominations, placed_labels, topology, volume_limits};
+use self::cache::{budgets, label_index, nominations, placed_labels, placed_reader, topology, volume_limits};
 
 pub use core::{Config, Core, Effect};
 

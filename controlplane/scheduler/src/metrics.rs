@@ -1,5 +1,7 @@
 //! The scheduler's Prometheus metrics, with kube-scheduler's names.
 
+use std::borrow::Cow;
+
 use jiff::Timestamp;
 use trierarch_metrics::{Histogram, LATENCY_SECONDS, Scrape};
 
@@ -53,9 +55,10 @@ impl Metrics {
     }
 
     pub(crate) fn scheduled(&self, attempts: Attempts, now: Timestamp) {
-        let label = match attempts.count {
-            ATTEMPTS_MAX.. => format!("{ATTEMPTS_MAX}+"),
-            count => count.to_string(),
+        let label: Cow<'_, str> = match attempts.count {
+            1 => "1".into(),
+            ATTEMPTS_MAX.. => format!("{ATTEMPTS_MAX}+").into(),
+            count => count.to_string().into(),
         };
         self.pods.observe(&[&label], seconds_between(attempts.first_at, now));
     }

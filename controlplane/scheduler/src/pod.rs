@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde_json::Value;
-use trierarch_api::json_text::for_each_member;
 use trierarch_api::pod_resources::is_sidecar;
 use trierarch_api::selector::LabelSelector;
 use trierarch_api::{Object, placement};
@@ -166,7 +165,7 @@ impl PodTerm {
 
     /// Like [`PodTerm::matches`], but also considers the labels of namespaces and of placed pods in `labels`.
     pub(crate) fn selects(&self, pod: &PodInfo, labels: &PlacedLabels) -> bool {
-        (self.covers_namespace_of(pod) || labels.selects_namespace(self.namespace_selector.as_ref(), pod))
+        (self.covers_namespace_of(pod) || labels.selects_namespace(self.namespace_selector.as_ref(), &pod.id.namespace))
             && self.selector.matches(labels.for_pod(pod))
     }
 
@@ -186,22 +185,11 @@ fn entries(value: &Value) -> impl Iterator<Item = &Value> {
 impl PodInfo {
     /// Parses a pod.
     pub fn of(pod: &Object) -> Self {
-        Self::read(pod, &pod.spec_and_status())
+        Self::read(pod, &pod.spec_and_status(), pod.labels.clone())
     }
 
-    /// Reads a pod that occupies a node. A new leader reads all of them before it can schedule, so the parts that do not
-    /// affect other pods are not parsed.
-    pub(crate) fn of_placed(pod: &Object) -> Self {
-        let mut value = serde_json::json!({"metadata": {"name": pod.name}, "spec": {}});
-        let _has_no_spec = for_each_member(pod.spec_json(), |name, json| {
-            if name != "tolerations" && (name != "volumes" || pod.pod().has_claims) {
-                value["spec"][&*name] = serde_json::from_str(json).unwrap_or_default();
-            }
-        });
-        Self::read(pod, &value).into_placed()
-    }
-
-    fn read(pod: &Object, value: &Value) -> Self {
+    /// Reads the spec and the status from `value`, and the metadata from `pod`.
+    pub(crate) fn read(pod: &Object, value: &Value, labels: BTreeMap<String, String>) -> Self {
         let spec = &value["spec"];
         let (request, scored) = pod_request(spec);
         let affinity = &spec["affinity"];
@@ -233,7 +221,7 @@ impl PodInfo {
             finished: matches!(value["status"]["phase"].as_str(), Some("Succeeded" | "Failed")),
             created: pod.creation_timestamp,
             nominated: non_empty(&value["status"]["nominatedNodeName"]),
-            labels: pod.labels.clone(),
+            labels,
             request,
             scored,
             ports: host_ports(spec),

@@ -8,7 +8,9 @@ use jiff::Timestamp;
 use crate::budgets::Candidate;
 use crate::filters::{Prepared, Refusal, fits, refuse};
 use crate::pod::PodInfo;
+use crate::resources::Resources;
 use crate::snapshot::{NodeRow, Nodes};
+use crate::topology::PodGroup;
 
 /// The maximum number of candidate nodes to compare, unless preemption on each of them violates a disruption budget.
 const CANDIDATES_MAX: usize = 100;
@@ -68,31 +70,38 @@ pub fn preempt(pod: &PodInfo, nodes: &mut Nodes) -> Result<Preemption, String> {
     };
     let order = (start..rows).chain(0..start);
     let prepared = Prepared::of(pod, nodes);
-    let may_help = |row: &NodeRow, index, prepared: &Prepared<'_>| {
-        refuse(pod, row, index, prepared).is_some_and(Refusal::preemption_may_help)
-    };
     // If only resources matter, the victims can be computed without removing pods from their nodes.
-    let may_help_by_node: Option<Vec<bool>> =
+    let refusals: Option<Vec<Option<Refusal>>> =
         (prepared.domains.is_some() || prepared.neighbours.is_some() || !pod.ports.is_empty()).then(|| {
-            nodes
-                .rows()
-                .iter()
-                .enumerate()
-                .map(|(index, row)| may_help(row, index, &prepared))
-                .collect()
+            let rows = nodes.rows().iter().enumerate();
+            rows.map(|(index, row)| refuse(pod, row, index, &prepared)).collect()
         });
+    let mut obstacles = None;
     for index in order {
         let row = &nodes.rows()[index];
         if !row.present {
             continue;
         }
-        let found = match &may_help_by_node {
-            Some(helpful) if helpful[index] => victims(pod, index, nodes),
-            None if may_help(row, index, &Prepared::default()) => victims_for_resources(pod, row, nodes),
-            _ => {
-                unhelpful += 1;
-                continue;
+        let refusal = match &refusals {
+            Some(refusals) => refusals[index],
+            None => refuse(pod, row, index, &Prepared::default()),
+        };
+        let Some(refusal) = refusal.filter(|refusal| refusal.preemption_may_help()) else {
+            unhelpful += 1;
+            continue;
+        };
+        // An unschedulable pod is retried often, so most nodes must be ruled out without a visit of their pods.
+        let found = match used_after_preemption(pod, index, nodes) {
+            Some(used) if refusals.is_none() => Some(victims_for_resources(pod, used, row, nodes)),
+            Some(_)
+                if may_remove_cause(
+                    refusal,
+                    obstacles.get_or_insert_with(|| rows_with_obstacles(pod, nodes))[index],
+                ) =>
+            {
+                victims(pod, index, nodes)
             }
+            _ => None,
         };
         let Some(victims) = found else {
             without_victims += 1;
@@ -124,10 +133,35 @@ pub fn preempt(pod: &PodInfo, nodes: &mut Nodes) -> Result<Preemption, String> {
     }
 }
 
+/// Returns the requests that stay on a node if all pods of lower priority are preempted. Returns `None` if there are no
+/// such pods, or if `pod` still does not fit.
+fn used_after_preemption(pod: &PodInfo, index: usize, nodes: &Nodes) -> Option<Resources> {
+    let row = &nodes.rows()[index];
+    let used = nodes.totals(index).without_pods_below(pod.priority, &row.requested);
+    used.filter(|used| fits(&pod.request, &row.allocatable, used))
+}
+
+/// Returns for each row whether it may have pods that the anti-affinity or the spread constraints of `pod` count.
+fn rows_with_obstacles(pod: &PodInfo, nodes: &Nodes) -> Vec<bool> {
+    let mut has_obstacles = vec![false; nodes.rows().len()];
+    let spreads = pod.spread.iter().map(|spread| PodGroup::spread(spread, pod));
+    for group in spreads.chain(pod.away.iter().map(PodGroup::term)) {
+        for index in nodes.rows_with(&group) {
+            has_obstacles[index] = true;
+        }
+    }
+    has_obstacles
+}
+
+/// Returns `false` if a node was refused because of pods on other nodes of its domain, which are not preempted.
+fn may_remove_cause(refusal: Refusal, has_obstacles: bool) -> bool {
+    has_obstacles || !matches!(refusal, Refusal::AntiAffinity | Refusal::Spread)
+}
+
 /// Returns the pods on a node that have a lower priority than `pod`, in the order in which they are reprieved: those
 /// that a disruption budget protects first, then by highest priority, then oldest first.
 fn lower_priority_pods(pod: &PodInfo, row: &NodeRow, nodes: &Nodes) -> Vec<Candidate> {
-    let mut lower: Vec<_> = row.pods.iter().filter(|other| other.priority < pod.priority).collect();
+    let mut lower: Vec<_> = row.visit_pods().filter(|other| other.priority < pod.priority).collect();
     lower.sort_by(|left, right| {
         right
             .priority
@@ -140,16 +174,8 @@ fn lower_priority_pods(pod: &PodInfo, row: &NodeRow, nodes: &Nodes) -> Vec<Candi
     candidates
 }
 
-/// A faster version of [`victims`] for a pod that lacks only resources.
-fn victims_for_resources(pod: &PodInfo, row: &NodeRow, nodes: &Nodes) -> Option<Vec<Candidate>> {
-    let mut used = row.requested.clone();
-    row.pods
-        .iter()
-        .filter(|other| other.priority < pod.priority)
-        .for_each(|other| used.remove(&other.request));
-    if !fits(&pod.request, &row.allocatable, &used) {
-        return None;
-    }
+/// A faster version of [`victims`] for a pod that lacks only resources. `used` is from [`used_after_preemption`].
+fn victims_for_resources(pod: &PodInfo, mut used: Resources, row: &NodeRow, nodes: &Nodes) -> Vec<Candidate> {
     let is_victim = |Candidate { pod: other, .. }: &Candidate| {
         used.add(&other.request);
         let must_evict = !fits(&pod.request, &row.allocatable, &used);
@@ -158,17 +184,15 @@ fn victims_for_resources(pod: &PodInfo, row: &NodeRow, nodes: &Nodes) -> Option<
         }
         must_evict
     };
-    Some(
-        lower_priority_pods(pod, row, nodes)
-            .into_iter()
-            .filter(is_victim)
-            .collect(),
-    )
+    lower_priority_pods(pod, row, nodes)
+        .into_iter()
+        .filter(is_victim)
+        .collect()
 }
 
 /// Returns a minimal set of lowest-priority pods whose removal lets `pod` fit on the node. `nodes` is restored before
 /// returning.
-fn victims(pod: &PodInfo, index: usize, nodes: &mut Nodes) -> Option<Vec<Candidate>> {
+pub(crate) fn victims(pod: &PodInfo, index: usize, nodes: &mut Nodes) -> Option<Vec<Candidate>> {
     let name = nodes.rows()[index].name.clone();
     let lower = lower_priority_pods(pod, &nodes.rows()[index], nodes);
     if lower.is_empty() {
@@ -235,7 +259,8 @@ mod tests {
             let row = &nodes.rows()[0];
             if !fits(&new.request, &row.allocatable, &row.requested) {
                 let ids = |victims: Vec<Candidate>| victims.iter().map(|victim| victim.pod.id.clone()).collect::<Vec<_>>();
-                prop_assert_eq!(victims_for_resources(&new, row, &nodes).map(ids), victims(&new, 0, &mut nodes).map(ids));
+                let fast = used_after_preemption(&new, 0, &nodes).map(|used| victims_for_resources(&new, used, row, &nodes));
+                prop_assert_eq!(fast.map(ids), victims(&new, 0, &mut nodes).map(ids));
             }
         }
     }

@@ -119,13 +119,7 @@ impl Volumes {
                 .ok_or_else(|| format!("persistentvolumeclaim {name:?} not found"))?;
             let value = claim.value();
             let class = self.get(CLASSES, class_name(&value));
-            let is_used = || {
-                nodes
-                    .rows()
-                    .iter()
-                    .flat_map(|row| &row.pods)
-                    .any(|other| other.id.namespace == pod.id.namespace && other.claims.contains(name))
-            };
+            let is_used = || nodes.is_claim_used(&pod.id.namespace, name);
             if claim.deletion_timestamp.is_some() {
                 return Err(format!("persistentvolumeclaim {name:?} is being deleted"));
             } else if texts(&value["spec"], "accessModes").any(|mode| mode == "ReadWriteOncePod") && is_used() {

@@ -82,6 +82,12 @@ impl NodeRow {
             .collect();
     }
 
+    /// Iterates over the node's pods. Tests count the calls of this function to find scans of the whole cluster.
+    pub(crate) fn visit_pods(&self) -> std::slice::Iter<'_, Arc<PodInfo>> {
+        crate::visits::count(self.pods.len());
+        self.pods.iter()
+    }
+
     /// Adds a pod, its requests and its host ports.
     pub fn add(&mut self, pod: Arc<PodInfo>) {
         self.requested.add(&pod.request);

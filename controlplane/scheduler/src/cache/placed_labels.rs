@@ -33,6 +33,10 @@ impl PlacedLabels {
             .is_none_or(|known| known.0.labels != pod.labels)
     }
 
+    pub(crate) fn reserve(&mut self, pods: usize) {
+        self.pods.reserve(pods);
+    }
+
     pub(crate) fn set(&mut self, pod: &Arc<Object>) {
         self.pods.replace(ByUid(Arc::clone(pod)));
     }
@@ -46,11 +50,11 @@ impl PlacedLabels {
         has_changed
     }
 
-    /// Returns whether there is a selector and it matches the namespace of `pod`.
-    pub(crate) fn selects_namespace(&self, selector: Option<&LabelSelector>, pod: &PodInfo) -> bool {
+    /// Returns whether there is a selector and it matches the named namespace.
+    pub(crate) fn selects_namespace(&self, selector: Option<&LabelSelector>, name: &str) -> bool {
         selector.is_some_and(|selector| {
             self.namespaces
-                .get(&pod.id.namespace)
+                .get(name)
                 .is_some_and(|namespace| selector.matches(&namespace.labels))
         })
     }

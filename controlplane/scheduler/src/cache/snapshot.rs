@@ -7,6 +7,7 @@ use std::sync::Arc;
 use trierarch_api::Object;
 
 pub use super::node_row::{NodeRow, Taint};
+use super::row_totals::RowTotals;
 use crate::budgets::Budgets;
 use crate::cluster::PodId;
 use crate::label_index::{LabelIndex, add_count};
@@ -23,6 +24,10 @@ pub struct Nodes {
     rows: Vec<NodeRow>,
     /// Has the same order as `rows`.
     fingerprints: Vec<Fingerprints>,
+    /// Has the same order as `rows`.
+    totals: Vec<RowTotals>,
+    /// The number of placed pods that use each claim, by the claim's namespace and name.
+    claim_users: HashMap<(String, String), i64>,
     /// The row index of each node, by node name.
     by_name: HashMap<String, usize>,
     /// The row index of each placed pod's node, by pod UID.
@@ -36,7 +41,7 @@ pub struct Nodes {
     /// The placed pods that affect the affinity score, by [`scored_namespace`] and UID: those with preferred affinity or
     /// anti-affinity, or required affinity.
     with_scored_affinity: HashMap<String, HashMap<String, Arc<PodInfo>>>,
-    /// The pod counts per topology domain, for anti-affinity and spread constraints. It is unrelated to row indexes.
+    /// The pod counts per topology domain, for affinity, anti-affinity and spread constraints.
     index: Index,
     /// The labels of the placed pods. A node's labels are in its row.
     labels: PlacedLabels,
@@ -52,6 +57,21 @@ impl Nodes {
 
     pub(crate) fn fingerprints(&self, row: usize) -> &Fingerprints {
         &self.fingerprints[row]
+    }
+
+    pub(crate) fn totals(&self, row: usize) -> &RowTotals {
+        &self.totals[row]
+    }
+
+    /// Returns whether a placed pod uses a claim.
+    pub(crate) fn is_claim_used(&self, namespace: &str, name: &str) -> bool {
+        self.claim_users.contains_key(&(namespace.to_owned(), name.to_owned()))
+    }
+
+    /// Makes room for a number of pods that are about to be placed.
+    pub(crate) fn reserve(&mut self, pods: usize) {
+        self.placed.reserve(pods);
+        self.labels.reserve(pods);
     }
 
     /// Returns the number of nodes.
@@ -82,7 +102,7 @@ impl Nodes {
 
     /// Returns the indexes of the rows that may have pods of a group, in order.
     pub(crate) fn rows_with(&self, group: &PodGroup) -> Vec<usize> {
-        group.possible_rows(&self.by_label, self.rows.len())
+        group.possible_rows(&self.by_label, &self.labels, self.rows.len())
     }
 
     /// Returns the row on which a pod is placed.
@@ -90,10 +110,11 @@ impl Nodes {
         self.rows.get(*self.placed.get(&pod.id.uid)?)
     }
 
-    /// Builds the per-domain pod counts that are needed to check anti-affinity and spread constraints for `pod`.
+    /// Builds the per-domain pod counts that the affinity, anti-affinity and spread constraints of `pod` need.
     pub fn prepare(&mut self, pod: &PodInfo) {
-        let needs_counts = !pod.away.is_empty() || !pod.spread.is_empty() || !pod.prefers.is_empty();
-        if needs_counts || !pod.near.is_empty() {
+        let needs_counts =
+            !(pod.near.is_empty() && pod.away.is_empty() && pod.spread.is_empty() && pod.prefers.is_empty());
+        if needs_counts {
             self.by_label.build_once(&self.rows, &self.labels);
         }
         if needs_counts || self.has_anti_affinity() {
@@ -135,7 +156,7 @@ impl Nodes {
     }
 
     pub(crate) fn anti_affinity_against(&self, pod: &PodInfo) -> Vec<Excluded<'_>> {
-        self.index.anti_affinity_against(pod, &self.labels).unwrap_or_default()
+        self.index.anti_affinity_against(pod, &self.labels)
     }
 
     /// Adds, updates or removes a namespace.
@@ -149,20 +170,24 @@ impl Nodes {
     /// Adds or updates a node.
     pub fn set_node(&mut self, node: &Object) {
         let index = self.row_for(&node.name);
-        if !self.rows[index].present || self.rows[index].labels != node.labels {
-            self.index.invalidate();
-        }
         self.node_count += usize::from(!self.rows[index].present);
-        self.rows[index].update_from(node);
+        if self.rows[index].present && self.rows[index].labels == node.labels {
+            self.rows[index].update_from(node);
+        } else {
+            let update = |row: &mut NodeRow| row.update_from(node);
+            self.index.change_row(index, &mut self.rows, &self.labels, update);
+        }
         self.fingerprints[index] = Fingerprints::of(&self.rows[index]);
     }
 
     /// Removes a node. Its row is kept until its pods are gone.
     pub fn remove_node(&mut self, name: &str) {
         let Some(index) = self.index(name) else { return };
-        self.index.invalidate();
-        self.node_count -= usize::from(std::mem::take(&mut self.rows[index].present));
-        self.rows[index].labels.clear();
+        self.node_count -= usize::from(self.rows[index].present);
+        self.index.change_row(index, &mut self.rows, &self.labels, |row| {
+            row.present = false;
+            row.labels.clear();
+        });
         if self.rows[index].pods.is_empty() {
             self.drop_row(index);
         }
@@ -181,6 +206,8 @@ impl Nodes {
         self.by_label.count(&pod, index, &self.labels, 1);
         self.index.count(&pod, index, &self.rows, &self.labels, 1);
         count_replica(&mut self.replicas, &pod, index, 1);
+        count_claims(&mut self.claim_users, &pod, 1);
+        self.totals[index].add(&pod);
         self.rows[index].add(pod);
     }
 
@@ -201,6 +228,8 @@ impl Nodes {
             self.by_label.count(&pod, index, &self.labels, -1);
             self.index.count(&pod, index, &self.rows, &self.labels, -1);
             count_replica(&mut self.replicas, &pod, index, -1);
+            count_claims(&mut self.claim_users, &pod, -1);
+            self.totals[index].remove(&pod);
         }
         if !self.rows[index].present && self.rows[index].pods.is_empty() {
             self.drop_row(index);
@@ -210,14 +239,19 @@ impl Nodes {
 
     /// Returns whether a pod is placed on a node.
     pub fn is_placed(&self, id: &PodId) -> bool {
-        self.placed.contains_key(&id.uid)
+        self.has_pod(&id.uid)
+    }
+
+    pub(crate) fn has_pod(&self, uid: &str) -> bool {
+        self.placed.contains_key(uid)
     }
 
     fn row_for(&mut self, name: &str) -> usize {
         if let Some(index) = self.index(name) {
             return index;
         }
-        self.index.invalidate();
+        self.index.push_row();
+        self.totals.push(RowTotals::default());
         self.rows.push(NodeRow {
             name: name.to_owned(),
             ..NodeRow::default()
@@ -228,13 +262,14 @@ impl Nodes {
     }
 
     fn drop_row(&mut self, index: usize) {
-        self.index.invalidate();
+        self.index.swap_remove_row(index);
+        self.totals.swap_remove(index);
         let removed = self.rows.swap_remove(index);
         self.fingerprints.swap_remove(index);
         self.by_name.remove(&removed.name);
         if let Some(moved) = self.rows.get(index) {
             self.by_name.insert(moved.name.clone(), index);
-            for pod in &moved.pods {
+            for pod in moved.visit_pods() {
                 for (row, change) in [(self.rows.len(), -1), (index, 1)] {
                     count_replica(&mut self.replicas, pod, row, change);
                     self.by_label.count(pod, row, &self.labels, change);
@@ -260,9 +295,19 @@ fn count_replica(replicas: &mut HashMap<String, BTreeMap<usize, i64>>, pod: &Pod
     let Some(owner) = pod.owner.as_ref().filter(|_| !pod.deleting) else {
         return;
     };
-    let rows = replicas.entry(owner.clone()).or_default();
+    let Some(rows) = replicas.get_mut(owner) else {
+        return replicas.extend((change > 0).then(|| (owner.clone(), BTreeMap::from([(row, change)]))));
+    };
     add_count(rows, row, change);
     if rows.is_empty() {
         replicas.remove(owner);
+    }
+}
+
+fn count_claims(users: &mut HashMap<(String, String), i64>, pod: &PodInfo, change: i64) {
+    for claim in &pod.claims {
+        let key = (pod.id.namespace.clone(), claim.clone());
+        let count = users.remove(&key).unwrap_or(0) + change;
+        users.extend((count > 0).then_some((key, count)));
     }
 }

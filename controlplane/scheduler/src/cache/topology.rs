@@ -6,72 +6,61 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use trierarch_api::selector::LabelSelector;
 
+use super::domains::Topology;
 use crate::cache::node_row::NodeRow;
 use crate::label_index::{LabelIndex, add_count};
 use crate::placed_labels::PlacedLabels;
 use crate::pod::{PodInfo, PodTerm, Spread};
 
-/// The domain number of a node that lacks the label.
-const NO_DOMAIN: u32 = u32::MAX;
 /// The maximum number of pod groups that are counted at a time. Beyond it, all counts are dropped and recomputed on
 /// demand.
 const GROUPS_MAX: usize = 64;
-
-/// The domains of one topology label, each with a number.
-#[derive(Clone, Debug, Default)]
-struct Topology {
-    domain_by_value: HashMap<String, u32>,
-    domain_by_row: Vec<u32>,
-    /// Whether every present node has the label.
-    complete: bool,
-}
-
-impl Topology {
-    fn new(key: &str, rows: &[NodeRow]) -> Self {
-        let mut topology = Self {
-            complete: true,
-            ..Self::default()
-        };
-        for row in rows {
-            let number = match row.labels.get(key).filter(|_| row.present) {
-                None => {
-                    topology.complete &= !row.present;
-                    NO_DOMAIN
-                }
-                Some(value) => match topology.domain_by_value.get(value) {
-                    Some(number) => *number,
-                    None => {
-                        let number = u32::try_from(topology.domain_by_value.len()).unwrap_or(NO_DOMAIN);
-                        topology.domain_by_value.insert(value.clone(), number);
-                        number
-                    }
-                },
-            };
-            topology.domain_by_row.push(number);
-        }
-        topology
-    }
-
-    fn domain(&self, row: usize) -> Option<usize> {
-        self.domain_by_row
-            .get(row)
-            .copied()
-            .filter(|number| *number != NO_DOMAIN)
-            .map(|number| number as usize)
-    }
-}
+/// The maximum number of required affinity terms for which counts are kept. Each term's group contains all terms.
+const AFFINITY_TERMS_MAX: usize = 8;
 
 /// The pods that a selector matches in a set of namespaces, to be counted by the domains of a topology key. This is
 /// unrelated to the PodGroup of gang scheduling.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) struct PodGroup {
     topology_key: String,
+    selection: Selection,
+    /// Further selections that a pod must match.
+    others: Vec<Selection>,
+    includes_terminating: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Selection {
     /// The namespaces of the pods, or `None` for all namespaces.
     namespaces: Option<Vec<String>>,
     /// Selects namespaces in addition to `namespaces`.
     namespace_selector: Option<LabelSelector>,
     selector: LabelSelector,
-    includes_terminating: bool,
+}
+
+impl Selection {
+    fn of(term: &PodTerm) -> Self {
+        Self {
+            namespaces: (!term.all_namespaces).then(|| term.namespaces.clone()),
+            namespace_selector: term.namespace_selector.clone(),
+            selector: term.selector.clone(),
+        }
+    }
+
+    fn covers(&self, namespace: &String, labels: &PlacedLabels) -> bool {
+        self.namespaces.as_ref().is_none_or(|names| names.contains(namespace))
+            || labels.selects_namespace(self.namespace_selector.as_ref(), namespace)
+    }
+
+    fn possible_rows(&self, by_label: &LabelIndex, labels: &PlacedLabels, row_count: usize) -> Vec<usize> {
+        match (&self.namespaces, &self.namespace_selector) {
+            (Some(names), None) => by_label.rows_matching(names.iter(), &self.selector, row_count),
+            _ => {
+                let names = by_label.namespaces().filter(|name| self.covers(name, labels));
+                by_label.rows_matching(names, &self.selector, row_count)
+            }
+        }
+    }
 }
 
 impl PodGroup {
@@ -79,9 +68,12 @@ impl PodGroup {
     pub(crate) fn spread(spread: &Spread, pod: &PodInfo) -> Self {
         Self {
             topology_key: spread.topology_key.clone(),
-            namespaces: Some(vec![pod.id.namespace.clone()]),
-            namespace_selector: None,
-            selector: spread.selector.clone(),
+            selection: Selection {
+                namespaces: Some(vec![pod.id.namespace.clone()]),
+                namespace_selector: None,
+                selector: spread.selector.clone(),
+            },
+            others: Vec::new(),
             includes_terminating: false,
         }
     }
@@ -90,37 +82,48 @@ impl PodGroup {
     pub(crate) fn term(term: &PodTerm) -> Self {
         Self {
             topology_key: term.topology_key.clone(),
-            namespaces: (!term.all_namespaces).then(|| term.namespaces.clone()),
-            namespace_selector: term.namespace_selector.clone(),
-            selector: term.selector.clone(),
+            selection: Selection::of(term),
+            others: Vec::new(),
             includes_terminating: true,
         }
     }
 
+    /// Returns, for each required affinity term of `pod`, the group of pods that match all of those terms. Returns
+    /// `None` if there are too many terms.
+    pub(crate) fn affinity(pod: &PodInfo) -> Option<impl Iterator<Item = Self>> {
+        let group = |(index, term): (usize, &PodTerm)| {
+            let others = pod.near[..index].iter().chain(&pod.near[index + 1..]);
+            Self {
+                others: others.map(Selection::of).collect(),
+                ..Self::term(term)
+            }
+        };
+        (pod.near.len() <= AFFINITY_TERMS_MAX).then(|| pod.near.iter().enumerate().map(group))
+    }
+
     /// Returns the indexes of the rows that may have pods of this group, in order.
-    pub(crate) fn possible_rows(&self, by_label: &LabelIndex, row_count: usize) -> Vec<usize> {
-        let namespaces = self.namespaces.as_ref().filter(|_| self.namespace_selector.is_none());
-        namespaces
-            .and_then(|namespaces| by_label.rows_matching(namespaces, &self.selector))
-            .map_or_else(|| (0..row_count).collect(), Vec::from_iter)
+    pub(crate) fn possible_rows(&self, by_label: &LabelIndex, labels: &PlacedLabels, row_count: usize) -> Vec<usize> {
+        let rows = self
+            .selections()
+            .map(|selection| selection.possible_rows(by_label, labels, row_count));
+        rows.min_by_key(Vec::len).unwrap_or_default()
+    }
+
+    fn selections(&self) -> impl Iterator<Item = &Selection> {
+        std::iter::once(&self.selection).chain(&self.others)
     }
 
     fn matches(&self, pod: &PodInfo, labels: &PlacedLabels) -> bool {
-        let is_listed = self
-            .namespaces
-            .as_ref()
-            .is_none_or(|namespaces| namespaces.contains(&pod.id.namespace));
         (self.includes_terminating || !pod.deleting)
-            && (is_listed || labels.selects_namespace(self.namespace_selector.as_ref(), pod))
-            && self.selector.matches(labels.for_pod(pod))
+            && self.selections().all(|selection| {
+                selection.covers(&pod.id.namespace, labels) && selection.selector.matches(labels.for_pod(pod))
+            })
     }
 }
 
-/// The per-domain counts. They are valid for one set of rows and node labels, so call [`Index::invalidate`] when those
-/// change.
+/// The per-domain counts. They must be told of every change of the rows and of the pods on them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
-    built: bool,
     topologies: HashMap<String, Topology>,
     /// For each group, the number of its pods in each domain.
     members: HashMap<PodGroup, Vec<i64>>,
@@ -130,14 +133,61 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    /// Drops all counts, after rows or their labels have changed.
-    pub(crate) fn invalidate(&mut self) {
-        *self = Self::default();
+    /// Follows the addition of a row that has neither a Node object nor pods.
+    pub(crate) fn push_row(&mut self) {
+        self.topologies.values_mut().for_each(Topology::push_row);
+    }
+
+    /// Follows the removal of such a row, whose index the last row takes.
+    pub(crate) fn swap_remove_row(&mut self, index: usize) {
+        for topology in self.topologies.values_mut() {
+            topology.swap_remove_row(index);
+        }
+    }
+
+    /// Runs `change`, which may alter a row's labels and whether it has a Node object, and moves the row and its pods
+    /// to their new domains.
+    pub(crate) fn change_row(
+        &mut self,
+        index: usize,
+        rows: &mut [NodeRow],
+        labels: &PlacedLabels,
+        change: impl FnOnce(&mut NodeRow),
+    ) {
+        for pod in rows[index].visit_pods() {
+            self.count(pod, index, rows, labels, -1);
+        }
+        change(&mut rows[index]);
+        for (key, topology) in &mut self.topologies {
+            if topology.is_current(key, index, &rows[index]) {
+                continue;
+            }
+            let (removed, last) = (topology.leave(index), topology.domain_count());
+            topology.enter(key, index, &rows[index]);
+            for (_, counts) in self.members.iter_mut().filter(|(group, _)| group.topology_key == *key) {
+                if let Some(removed) = removed {
+                    counts.swap_remove(removed);
+                }
+                counts.resize(topology.domain_count(), 0);
+            }
+            let Some(removed) = removed else { continue };
+            for (group, holders) in &mut self.anti_affinity_counts {
+                if group.topology_key == *key
+                    && let Some(count) = holders.remove(&last)
+                {
+                    holders.insert(removed, count);
+                }
+            }
+        }
+        for pod in rows[index].visit_pods() {
+            self.count(pod, index, rows, labels, 1);
+        }
     }
 
     /// Drops the counts that depend on the labels of namespaces.
     pub(crate) fn forget_namespace_selections(&mut self) {
-        self.members.retain(|group, _| group.namespace_selector.is_none());
+        let is_independent = |selection: &Selection| selection.namespace_selector.is_none();
+        self.members.retain(|group, _| group.selections().all(is_independent));
     }
 
     /// Returns the number of distinct anti-affinity terms of placed pods.
@@ -145,20 +195,12 @@ impl Index {
         self.anti_affinity_counts.len()
     }
 
-    /// Builds the counts that are needed to check anti-affinity and spread constraints for `pod`.
+    /// Builds the counts that are needed to check affinity, anti-affinity and spread constraints for `pod`.
     pub(crate) fn prepare(&mut self, pod: &PodInfo, rows: &[NodeRow], labels: &PlacedLabels, by_label: &LabelIndex) {
-        if !self.built {
-            self.invalidate();
-            self.built = true;
-            for (index, row) in rows.iter().enumerate() {
-                for other in &row.pods {
-                    self.count_anti_affinity(other, index, rows, 1);
-                }
-            }
-        }
         let spreads = pod.spread.iter().map(|spread| PodGroup::spread(spread, pod));
         let terms = pod.away.iter().chain(pod.prefers.iter().map(|(_, term)| term));
-        let groups: Vec<PodGroup> = spreads.chain(terms.map(PodGroup::term)).collect();
+        let affinity = PodGroup::affinity(pod).into_iter().flatten();
+        let groups: Vec<PodGroup> = spreads.chain(terms.map(PodGroup::term)).chain(affinity).collect();
         let missing = groups.iter().filter(|group| !self.members.contains_key(group)).count();
         if missing > 0 && self.members.len() + missing > GROUPS_MAX {
             self.members.clear();
@@ -177,12 +219,11 @@ impl Index {
                 continue;
             }
             let topology = topology(&mut self.topologies, &group.topology_key, rows);
-            let mut counts = vec![0; topology.domain_by_value.len()];
-            for index in group.possible_rows(by_label, rows.len()) {
+            let mut counts = vec![0; topology.domain_count()];
+            for index in group.possible_rows(by_label, labels, rows.len()) {
                 if let Some(domain) = topology.domain(index) {
                     let members = rows[index]
-                        .pods
-                        .iter()
+                        .visit_pods()
                         .filter(|other| group.matches(other, labels))
                         .count();
                     counts[domain] += i64::try_from(members).unwrap_or(i64::MAX);
@@ -195,9 +236,6 @@ impl Index {
     /// Adds `change` to every count that includes `pod`: 1 when the pod is placed on the node at `row`, and -1 when it
     /// is removed from that node.
     pub(crate) fn count(&mut self, pod: &PodInfo, row: usize, rows: &[NodeRow], labels: &PlacedLabels, change: i64) {
-        if !self.built {
-            return;
-        }
         for (group, counts) in &mut self.members {
             let domain = self
                 .topologies
@@ -237,24 +275,16 @@ impl Index {
         })
     }
 
-    /// Returns the per-domain counts of the placed pods whose anti-affinity matches `pod`, or `None` if the index is
-    /// not built.
-    pub(crate) fn anti_affinity_against(&self, pod: &PodInfo, labels: &PlacedLabels) -> Option<Vec<Excluded<'_>>> {
-        let collect_counts = || {
-            let mut matching_counts = Vec::new();
-            for (group, counts) in self
-                .anti_affinity_counts
-                .iter()
-                .filter(|(group, _)| group.matches(pod, labels))
-            {
-                matching_counts.push(Excluded {
-                    topology: self.topologies.get(&group.topology_key)?,
-                    counts,
-                });
-            }
-            Some(matching_counts)
-        };
-        if self.built { collect_counts() } else { None }
+    /// Returns the per-domain counts of the placed pods whose anti-affinity matches `pod`.
+    pub(crate) fn anti_affinity_against(&self, pod: &PodInfo, labels: &PlacedLabels) -> Vec<Excluded<'_>> {
+        self.anti_affinity_counts
+            .iter()
+            .filter(|(group, _)| group.matches(pod, labels))
+            .filter_map(|(group, counts)| {
+                let topology = self.topologies.get(&group.topology_key)?;
+                Some(Excluded { topology, counts })
+            })
+            .collect()
     }
 }
 
@@ -309,6 +339,6 @@ impl Counts<'_> {
 
     /// Returns whether every node is in a domain.
     pub(crate) fn is_complete(&self) -> bool {
-        self.topology.complete
+        self.topology.is_complete()
     }
 }

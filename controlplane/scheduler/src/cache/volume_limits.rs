@@ -89,16 +89,19 @@ impl VolumeLimits {
             return Vec::new();
         };
         let name_of = |volume: CsiVolume| (volume.driver == driver).then_some(volume.name);
-        let is_full = |row: &&NodeRow| {
+        let is_full = |(index, row): &(usize, &NodeRow)| {
             let Some(&Some(limit)) = limits.get(&row.name) else {
                 return false;
             };
             let attached = self.attached.get(&row.name).map(BTreeMap::values).unwrap_or_default();
             // Most nodes are so far from the limit that their claims need not be looked up.
-            if row.pods.iter().map(|pod| pod.claims.len()).sum::<usize>() + attached.len() + wanted.len() <= limit {
+            if nodes.totals(*index).claims + attached.len() + wanted.len() <= limit {
                 return false;
             }
-            let present = row.pods.iter().flat_map(|pod| volumes_of(pod)).chain(attached.cloned());
+            let present = row
+                .visit_pods()
+                .flat_map(|pod| volumes_of(pod))
+                .chain(attached.cloned());
             let mut names: BTreeSet<String> = present.filter_map(name_of).collect();
             let count_before = names.len();
             names.extend(wanted.iter().cloned().filter_map(name_of));
@@ -107,8 +110,9 @@ impl VolumeLimits {
         nodes
             .rows()
             .iter()
+            .enumerate()
             .filter(is_full)
-            .map(|row| row.name.as_str())
+            .map(|(_, row)| row.name.as_str())
             .collect()
     }
 }

@@ -9,7 +9,7 @@ use crate::snapshot::NodeRow;
 /// Returns whether `wanted` fits on a node with the resources `allocatable`, of which `used` is already requested.
 pub(crate) fn fits(wanted: &Resources, allocatable: &Resources, used: &Resources) -> bool {
     insufficient_standard(wanted, allocatable, used) == [false; 4]
-        && insufficient_extended(wanted, allocatable, used).next().is_none()
+        && (wanted.others.is_empty() || insufficient_extended(wanted, allocatable, used).next().is_none())
 }
 
 /// Returns whether pod slots, CPU, memory and ephemeral storage are insufficient, in that order.

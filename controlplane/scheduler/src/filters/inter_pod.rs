@@ -12,11 +12,36 @@ pub struct Neighbours<'a> {
     /// The domains with placed pods whose anti-affinity matches this pod.
     existing_anti_affinity: Vec<Excluded<'a>>,
     /// For each affinity term, the domains with pods that match all terms.
-    affinity_domains: Vec<HashMap<&'a str, i64>>,
+    affinity_domains: Vec<AffinityDomains<'a>>,
     /// For each anti-affinity term, the number of matching pods in each domain.
     anti_affinity_counts: Vec<Counts<'a>>,
-    /// Whether the pod matches its own affinity terms. If so, the first pod of a group may go to any domain.
-    matches_own_terms: bool,
+    /// Whether the pod matches its own affinity terms, and no placed pod does. The first pod of a group may go to any
+    /// domain.
+    is_first_of_group: bool,
+}
+
+enum AffinityDomains<'a> {
+    /// The counts that [`Nodes`] maintains incrementally.
+    Incremental(Counts<'a>),
+    /// Counts that were computed for this pod, because it has too many terms.
+    Recomputed(HashMap<&'a str, i64>),
+}
+
+impl AffinityDomains<'_> {
+    fn is_empty(&self) -> bool {
+        match self {
+            Self::Incremental(counts) => counts.max_count() == 0,
+            Self::Recomputed(counts) => counts.is_empty(),
+        }
+    }
+
+    /// Returns whether the node's domain has a matching pod, or `None` if the node is in no domain.
+    fn has_match(&self, topology_key: &str, row: &NodeRow, index: usize) -> Option<bool> {
+        Some(match self {
+            Self::Incremental(counts) => counts.at(index)? > 0,
+            Self::Recomputed(counts) => counts.contains_key(row.labels.get(topology_key)?.as_str()),
+        })
+    }
 }
 
 impl<'a> Neighbours<'a> {
@@ -27,27 +52,28 @@ impl<'a> Neighbours<'a> {
         if pod.near.is_empty() && pod.away.is_empty() && existing_anti_affinity.is_empty() {
             return None;
         }
+        let incremental = |group: PodGroup| nodes.members(&group).map(AffinityDomains::Incremental);
+        let affinity_domains: Vec<_> = PodGroup::affinity(pod)
+            .and_then(|groups| groups.map(incremental).collect())
+            .unwrap_or_else(|| find_affinity_domains(pod, nodes));
         Some(Self {
             existing_anti_affinity,
-            affinity_domains: find_affinity_domains(pod, nodes),
             anti_affinity_counts: pod
                 .away
                 .iter()
                 .filter_map(|term| nodes.members(&PodGroup::term(term)))
                 .collect(),
-            matches_own_terms: pod.near.iter().all(|term| term.selects(pod, nodes.labels())),
+            is_first_of_group: pod.near.iter().all(|term| term.selects(pod, nodes.labels()))
+                && affinity_domains.iter().all(AffinityDomains::is_empty),
+            affinity_domains,
         })
     }
 
     pub(super) fn rejection_reason(&self, pod: &PodInfo, row: &NodeRow, index: usize) -> Option<Refusal> {
-        let has_no_matches = self.affinity_domains.iter().all(HashMap::is_empty);
         for (term, domains) in pod.near.iter().zip(&self.affinity_domains) {
-            match row.labels.get(&term.topology_key) {
-                None => return Some(Refusal::Affinity),
-                Some(value) if !(domains.contains_key(value.as_str()) || has_no_matches && self.matches_own_terms) => {
-                    return Some(Refusal::Affinity);
-                }
-                Some(_) => {}
+            let has_match = domains.has_match(&term.topology_key, row, index);
+            if !has_match.is_some_and(|has_match| has_match || self.is_first_of_group) {
+                return Some(Refusal::Affinity);
             }
         }
         let has_match = |counts: &Counts<'_>| counts.at(index).is_some_and(|count| count > 0);
@@ -61,14 +87,13 @@ impl<'a> Neighbours<'a> {
     }
 }
 
-fn find_affinity_domains<'a>(pod: &PodInfo, nodes: &'a Nodes) -> Vec<HashMap<&'a str, i64>> {
+fn find_affinity_domains<'a>(pod: &PodInfo, nodes: &'a Nodes) -> Vec<AffinityDomains<'a>> {
     let mut domains = vec![HashMap::new(); pod.near.len()];
     let rows_by_term = pod.near.iter().map(|term| nodes.rows_with(&PodGroup::term(term)));
     for index in rows_by_term.min_by_key(Vec::len).unwrap_or_default() {
         let row = &nodes.rows()[index];
         let matching_pods = row
-            .pods
-            .iter()
+            .visit_pods()
             .filter(|other| pod.near.iter().all(|term| term.selects(other, nodes.labels())))
             .count();
         if matching_pods == 0 {
@@ -80,5 +105,5 @@ fn find_affinity_domains<'a>(pod: &PodInfo, nodes: &'a Nodes) -> Vec<HashMap<&'a
             }
         }
     }
-    domains
+    domains.into_iter().map(AffinityDomains::Recomputed).collect()
 }

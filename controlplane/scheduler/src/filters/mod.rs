@@ -53,7 +53,8 @@ pub fn refuse(pod: &PodInfo, row: &NodeRow, index: usize, prepared: &Prepared<'_
     if untolerated(pod, row) {
         return Some(Refusal::Taint);
     }
-    if !matches_required(pod, row) {
+    // Most pods select no nodes, and this function runs for hundreds of nodes for each pod.
+    if (!pod.node_selector.is_empty() || pod.node_required.is_some()) && !matches_required(pod, row) {
         return Some(Refusal::NodeAffinity);
     }
     if let Some((refusal, _)) = pod

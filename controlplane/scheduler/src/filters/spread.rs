@@ -116,8 +116,7 @@ fn count<'a>(spread: &Spread, pod: &PodInfo, nodes: &'a Nodes, keys: &[&str]) ->
 /// Returns the number of pods on a node that a constraint counts.
 pub(crate) fn count_matching_pods(spread: &Spread, pod: &PodInfo, row: &NodeRow, nodes: &Nodes) -> i64 {
     let count = row
-        .pods
-        .iter()
+        .visit_pods()
         .filter(|other| {
             !other.deleting
                 && other.id.namespace == pod.id.namespace

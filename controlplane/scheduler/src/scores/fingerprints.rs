@@ -25,6 +25,10 @@ impl Fingerprints {
         }
     }
 
+    pub(super) fn has_no_images(&self) -> bool {
+        self.images.is_empty()
+    }
+
     /// Returns the size of an image, or 0 if the node does not have it.
     pub(super) fn image_bytes(&self, image: u64) -> i64 {
         let found = self.images.binary_search_by_key(&image, |(name, _)| *name);

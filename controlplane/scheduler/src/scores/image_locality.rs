@@ -9,6 +9,9 @@ const MAX_BYTES_PER_CONTAINER: i64 = 1000 * MEBI;
 
 /// Returns a score that grows with the number of bytes that need not be pulled.
 pub(super) fn score(images: &[u64], node: &Fingerprints) -> i64 {
+    if node.has_no_images() {
+        return 0;
+    }
     let sizes = images.iter().map(|image| node.image_bytes(*image));
     let present_bytes = sizes.fold(0, i64::saturating_add);
     if present_bytes <= MIN_BYTES {

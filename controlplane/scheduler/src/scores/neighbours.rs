@@ -26,7 +26,7 @@ pub(super) fn prepare(pod: &PodInfo, nodes: &Nodes, candidates: &[usize], raw: &
             continue;
         }
         for row in nodes.rows() {
-            let selected = row.pods.iter().filter(|other| term.selects(other, nodes.labels()));
+            let selected = row.visit_pods().filter(|other| term.selects(other, nodes.labels()));
             add(&mut domains, row, term, selected.map(|_| weight).sum());
         }
     }

@@ -2,6 +2,7 @@
 //! rules.
 
 mod budgets;
+mod indexes;
 mod large_clusters;
 mod namespaces;
 mod transfers;
