@@ -1,6 +1,6 @@
 //! The partial objects ("outlines") that a node receives when it lists or watches with `outline=true`. They cover
 //! objects that do not belong to the node, and contain only the fields needed for network policies, Ingresses and the
-//! node's volume directories.
+//! node's volume directories. A request for pods may name a namespace and a label selector.
 
 use serde_json::{Value, json};
 use trierarch_api::json::{has, items};
@@ -19,9 +19,9 @@ pub(crate) fn is_outline_request(user: &User, info: &RequestInfo, options: &Opti
             (info.group.as_str(), info.resource.as_str()),
             ("", "pods" | "namespaces" | "persistentvolumes") | ("networking.k8s.io", "networkpolicies" | "ingresses")
         )
-        && [&info.namespace, &info.name, &info.subresource]
-            .iter()
-            .all(|part| part.is_empty())
+        && (info.namespace.is_empty() || info.resource == "pods")
+        && info.name.is_empty()
+        && info.subresource.is_empty()
         && info.fields.is_everything()
 }
 

@@ -9,6 +9,7 @@ use futures::StreamExt as _;
 use trierarch_api::{ApiError, Kind, Snapshot as _};
 
 use crate::authenticate::identity::User;
+use crate::handlers::list::Selection;
 use crate::handlers::node_redaction::Redaction;
 use crate::handlers::watch;
 use crate::message::call::{ApiResponse, AuthorizedRequest, Body};
@@ -29,13 +30,10 @@ pub(crate) fn is_peer_request(user: &User, info: &RequestInfo, user_agent: Optio
 
 /// Handles a list or watch of nodes or of [outlines](crate::handlers::node_outlines).
 pub(crate) async fn request(authorized: &AuthorizedRequest<'_>, kind: &Arc<Kind>) -> Result<ApiResponse, ApiError> {
-    if authorized
-        .options
-        .get("labelSelector")
-        .is_some_and(|selector| !selector.is_empty())
-    {
+    // A selector would reveal the labels of other nodes. The outline of a pod includes its labels.
+    if !kind.is_pods() && !authorized.options.text("labelSelector").is_empty() {
         return Err(ApiError::bad_request(
-            "label selectors are not supported when an agent lists or watches nodes or outlines",
+            "label selectors are not supported when an agent lists or watches nodes, or outlines other than pods",
         ));
     }
     let redaction = Redaction {
@@ -51,13 +49,17 @@ pub(crate) async fn request(authorized: &AuthorizedRequest<'_>, kind: &Arc<Kind>
             body: Body::Changes(chunks),
         });
     }
+    let selection = Selection::parse(authorized.options, kind)?;
+    let namespace = Some(authorized.info.namespace.as_str()).filter(|namespace| !namespace.is_empty());
     let snapshot = authorized.server.fresh_snapshot(authorized.deadline).await?;
     let (list_kind, version, revision) = (kind.list_kind(), kind.api_version(), snapshot.revision());
     let mut list = format!(
         r#"{{"apiVersion":"{version}","kind":"{list_kind}","metadata":{{"resourceVersion":"{revision}"}},"items":["#
     )
     .into_bytes();
-    for (index, object) in snapshot.list(&kind.storage(), None).iter().enumerate() {
+    let mut objects = snapshot.list(&kind.storage(), namespace);
+    objects.retain(|object| selection.matches(object));
+    for (index, object) in objects.iter().enumerate() {
         list.extend((index > 0).then_some(b','));
         list.extend_from_slice(&redaction.encode(object));
         tokio::task::coop::consume_budget().await;

@@ -112,6 +112,59 @@ async fn an_agent_sees_only_the_addresses_of_other_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_selects_the_outlines_of_pods_by_namespace_and_labels() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Standalone::start(dir.path(), 0).await;
+    let (admin, node) = (Caller::admin(&server), Caller::node(&server, "n1"));
+    two_nodes(&admin).await;
+    let selected = format!("{PODS}?outline=true&labelSelector=app%3Ddb");
+    let version = node.get(&selected).await.1["metadata"]["resourceVersion"].take();
+    let patching = admin.with("content-type", "application/merge-patch+json");
+    for (pod, app, note) in [
+        ("own", "web", "1"),
+        ("other", "db", "1"),
+        ("other", "db", "2"),
+        ("other", "web", "2"),
+        ("other", "db", "2"),
+    ] {
+        let patch = json!({"metadata": {"labels": {"app": app, "note": note}}});
+        assert_eq!(patching.send("PATCH", &format!("{PODS}/{pod}"), &patch).await.0, 200);
+    }
+
+    for (path, expected) in [
+        (selected.as_str(), (200, 1)),
+        ("/api/v1/namespaces/default/pods?outline=true", (200, 2)),
+        ("/api/v1/namespaces/kube-system/pods?outline=true", (200, 0)),
+        ("/api/v1/pods?outline=true&labelSelector=app%3Dweb", (200, 1)),
+        ("/api/v1/namespaces/default/pods?labelSelector=app%3Ddb", (403, 0)),
+        ("/api/v1/namespaces/default/pods/other?outline=true", (403, 0)),
+        ("/api/v1/namespaces?outline=true&labelSelector=a", (400, 0)),
+    ] {
+        let (code, list) = node.get(path).await;
+        assert_eq!((code, items(&list, "items").count()), expected, "{path}");
+        assert!(!list.to_string().contains("-secret"), "{path}");
+    }
+    // The first watch leaves its encoded events for the second, which must send some of them with another type.
+    for (path, expected) in [
+        (format!("{PODS}?outline=true"), vec!["MODIFIED"; 5]),
+        (selected, vec!["ADDED", "MODIFIED", "DELETED", "ADDED"]),
+    ] {
+        let version = version.as_str().expect("a resource version");
+        let path = format!("{path}&watch=true&resourceVersion={version}");
+        let response = node
+            .client
+            .send(Who::Admin, "GET", &path, &node.headers, bytes::Bytes::new())
+            .await
+            .expect("a response");
+        let events = lines(response, expected.len()).await.expect("changes");
+        assert!(!events.concat().contains("-secret"));
+        let parse = |line: &String| serde_json::from_str::<Value>(line).expect("an event")["type"].take();
+        assert_eq!(Vec::from_iter(events.iter().map(parse)), expected);
+    }
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_writes_itself_and_its_own_pods() {
     let dir = tempfile::tempdir().expect("a directory");
     let server = Standalone::start(dir.path(), 0).await;

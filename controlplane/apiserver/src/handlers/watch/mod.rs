@@ -572,10 +572,19 @@ impl Watch {
         self.ended = self.deadline.passed();
     }
 
-    /// Encodes a change for a watch that has a redaction, and therefore no selectors. An omitted event is empty.
+    /// Encodes a change for a watch that has a redaction. An omitted event is empty.
     fn encode_redacted_change(&self, event: &Event, redaction: &Redaction) -> Option<Bytes> {
         let event_type = transition(event.kind, event.previous.as_ref().map(|_| true), true)?;
         let object = self.object(&event.record)?;
+        if !self.selection.is_everything() {
+            let previous = event.previous.as_ref().and_then(|record| self.object(record));
+            let before = previous.map(|previous| self.matches(&previous));
+            let selected_type = transition(event.kind, before, self.matches(&object))?;
+            // The shared encoding has another type if the object has started or ceased to match.
+            if selected_type != event_type {
+                return Some(self.encode_event(selected_type, &object, event.revision));
+            }
+        }
         if !redaction.is_same_for_other_nodes(&object) {
             return Some(self.encode_event(event_type, &object, event.revision));
         }
