@@ -66,6 +66,16 @@ pub(crate) fn policies_apply_to_the_first_packet_and_to_open_connections(scenari
     reaches("near", 8080, "blocked").and(reaches("far", 8080, "blocked"))?;
     scenario.run("label pod far friend=yes")?;
     reaches("far", 8080, "welcome").and(reaches("far", 8081, "blocked"))?;
+    scenario.run("label pod far friend=no --overwrite")?;
+    reaches("far", 8080, "blocked")?;
+    let namespace = json!({"matchLabels": {"kubernetes.io/metadata.name": scenario.namespace}});
+    let far = json!({"namespaceSelector": namespace, "podSelector": {"matchLabels": {"app": "far"}}});
+    policy(
+        "by-namespace",
+        "web",
+        json!({"ingress": [{"from": [far], "ports": [{"port": 8080}]}]}),
+    )?;
+    reaches("far", 8080, "welcome").and(reaches("near", 8080, "blocked"))?;
     let block = json!({"ipBlock": {"cidr": "10.0.0.0/8", "except": [format!("{near}/32")]}});
     policy(
         "by-block",
@@ -97,9 +107,14 @@ pub(crate) fn policies_apply_to_the_first_packet_and_to_open_connections(scenari
     scenario.wait_for_output(&by_name, "welcome")?;
     scenario.run("delete networkpolicies --all")?;
     reaches("near", 8081, "welcome")?;
+    let logs = scenario.cluster.log("n1")? + &scenario.cluster.log("n2")?;
     ensure!(
-        !(scenario.cluster.log("n1")? + &scenario.cluster.log("n2")?).contains("network policies"),
+        !logs.contains("network policies"),
         "a node logged an error about network policies"
+    );
+    ensure!(
+        !logs.contains("Started to watch all pods"),
+        "a master refused the watch of a policy's peers"
     );
     Ok(())
 }

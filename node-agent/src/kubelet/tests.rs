@@ -72,7 +72,14 @@ pub(crate) async fn fake_api<F: Future<Output = Value> + Send + 'static>(
             let respond = respond.clone();
             let service = hyper::service::service_fn(move |request| {
                 let response = respond(request);
-                async { Ok::<_, Infallible>(http::Response::new(Full::new(Bytes::from(response.await.to_string())))) }
+                async {
+                    let body = response.await;
+                    let mut response = http::Response::new(Full::new(Bytes::from(body.to_string())));
+                    if body["kind"] == "Status" {
+                        *response.status_mut() = body["code"].to_string().parse().unwrap();
+                    }
+                    Ok::<_, Infallible>(response)
+                }
             });
             tokio::spawn(
                 hyper::server::conn::http1::Builder::new()

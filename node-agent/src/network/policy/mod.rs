@@ -1,7 +1,9 @@
-//! Keeps the kernel's rules in sync with NetworkPolicies. The cluster's pods and namespaces are watched only while at
-//! least one policy exists.
+//! Keeps the kernel's rules in sync with NetworkPolicies. Namespaces are watched only while a policy exists, and the
+//! pods of other nodes only while they are peers of a pod on this node.
 
+mod plan;
 mod rules;
+mod watches;
 
 use std::collections::{BTreeSet, HashMap};
 use std::io;
@@ -12,6 +14,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use trierarch_api::Reason;
 use trierarch_api::node_problems::object_name;
 use trierarch_client::Reflector;
@@ -20,6 +23,7 @@ use trierarch_network::policy::TableOf;
 use trierarch_network::{Address, PodNetwork};
 
 use self::rules::{Cluster, PartialObject};
+use self::watches::{PeerWatches, Peers};
 use crate::context::NodeContext;
 use crate::node::problems::{self, Problem};
 use crate::task;
@@ -39,8 +43,7 @@ pub(crate) struct Enforcement {
 /// The objects from which the rules are computed.
 struct Inputs {
     policies: Arc<Reflected<Value>>,
-    /// The cluster's pods and namespaces, or nothing while there are no policies.
-    cluster_objects: Vec<Arc<Reflected<PartialObject>>>,
+    peers: Peers,
     local_objects: Arc<Reflected<Pod>>,
     network: Arc<PodNetwork>,
     dns: IpAddr,
@@ -108,7 +111,7 @@ pub(crate) async fn enforce(context: Arc<NodeContext>, enforcement: Arc<Enforcem
     else {
         return;
     };
-    let (mut cluster_watches, mut loaded) = (Vec::<Reflector<PartialObject>>::new(), Loaded::default());
+    let (mut watches, mut loaded) = (PeerWatches::new(context.client().clone()), Loaded::default());
     let mut reported = BTreeSet::new();
     let (mut service_rules, mut replacements) = (context.floating.subscribe(), 0);
     let mut range_changes = context.network.clone();
@@ -120,48 +123,44 @@ pub(crate) async fn enforce(context: Arc<NodeContext>, enforcement: Arc<Enforcem
         }
         let mut changes = vec![enforcement.requested.subscribe(), policies.changes()];
         let (request_number, policies) = (*changes[0].borrow(), policies.objects());
-        if policies.is_empty() {
-            cluster_watches.clear();
-        } else if cluster_watches.is_empty() {
-            cluster_watches = ["pods", "namespaces"]
-                .map(|plural| Reflector::start(context.client().clone(), format!("/api/v1/{plural}?outline=true")))
-                .into();
-            futures::future::join_all(cluster_watches.iter().map(Reflector::ready)).await;
-        }
-        changes.extend(
-            cluster_watches
-                .iter()
-                .map(Reflector::changes)
-                .chain((!cluster_watches.is_empty()).then(|| local_pods.changes())),
-        );
-        let inputs = Inputs {
-            policies,
-            cluster_objects: cluster_watches.iter().map(Reflector::objects).collect(),
-            local_objects: local_pods.objects(),
-            network: Arc::clone(&network),
-            dns: context.addressing.cluster_dns,
-        };
-        let work = task::spawn_blocking(move || {
-            // A failure in one family keeps new pods waiting, but must not leave the other's rules outdated.
-            let (ipv4, ipv6) = (loaded.0.update(&inputs), loaded.1.update(&inputs));
-            (loaded, ipv4.and_then(|ipv4| Ok(&ipv4 | &ipv6?)))
-        });
-        let outcome;
-        (loaded, outcome) = work
-            .await
-            .unwrap_or_else(|error| (Loaded::default(), Err(io::Error::other(error))));
-        context.problems.record(Problem::PolicyRulesFailed, &outcome);
-        if let Ok(over_limit) = outcome {
+        changes.extend((!policies.is_empty()).then(|| local_pods.changes()));
+        let (local_objects, now) = (local_pods.objects(), Instant::now());
+        let mut peers = watches.update(&policies, &local_objects, now).await;
+        changes.append(&mut peers.changes);
+        if peers.may_load_rules {
+            let may_start_pods = peers.may_start_pods;
+            let inputs = Inputs {
+                policies,
+                peers,
+                local_objects,
+                network: Arc::clone(&network),
+                dns: context.addressing.cluster_dns,
+            };
+            let work = task::spawn_blocking(move || {
+                // A failure in one family keeps new pods waiting, but must not leave the other's rules outdated.
+                let (ipv4, ipv6) = (loaded.0.update(&inputs), loaded.1.update(&inputs));
+                (loaded, ipv4.and_then(|ipv4| Ok(&ipv4 | &ipv6?)))
+            });
+            let outcome;
+            (loaded, outcome) = work
+                .await
+                .unwrap_or_else(|error| (Loaded::default(), Err(io::Error::other(error))));
+            context.problems.record(Problem::PolicyRulesFailed, &outcome);
+            let Ok(over_limit) = outcome else {
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            };
             report_ignored_peers(&context, &over_limit, &reported);
             reported = over_limit;
-            enforcement.done.send_replace(request_number);
-            tokio::select! {
-                () = crate::changes::any(&mut changes) => {}
-                Ok(()) = range_changes.changed() => {}
-                _ = service_rules.wait_for(|rules| rules.replacements != replacements) => {}
+            if may_start_pods {
+                enforcement.done.send_replace(request_number);
             }
-        } else {
-            tokio::time::sleep(RETRY_DELAY).await;
+        }
+        tokio::select! {
+            () = crate::changes::any(&mut changes) => {}
+            () = watches.due(now) => {}
+            Ok(()) = range_changes.changed() => {}
+            _ = service_rules.wait_for(|rules| rules.replacements != replacements) => {}
         }
     }
 }
@@ -196,13 +195,14 @@ fn load<A: Address>(
 fn node_table<A: Address>(inputs: &Inputs, node_sources: [A; 2]) -> (TableOf<A>, BTreeSet<String>) {
     let Inputs {
         policies,
+        peers,
         local_objects,
         network,
         ..
     } = inputs;
-    let [pods, namespaces] = &inputs.cluster_objects[..] else {
+    if policies.is_empty() {
         return Default::default();
-    };
+    }
     let by_uid: HashMap<_, _> = local_objects
         .values()
         .map(|pod| (pod.metadata.uid.as_deref(), pod))
@@ -215,8 +215,8 @@ fn node_table<A: Address>(inputs: &Inputs, node_sources: [A; 2]) -> (TableOf<A>,
     }));
     rules::table(&Cluster {
         policies,
-        namespaces,
-        pods,
+        namespaces: &peers.namespaces,
+        pods: &peers.pods,
         local: &local,
         dns: inputs.dns,
         node_sources,

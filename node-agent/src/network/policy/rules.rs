@@ -2,8 +2,9 @@
 //! specifies. A policy that selects no pod on this node adds no rule.
 
 use std::cell::{Cell, OnceCell};
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ContainerPort, Pod};
 use serde::Deserialize;
@@ -47,7 +48,8 @@ struct Identity {
 pub(super) struct Cluster<'a, A> {
     pub(super) policies: &'a Reflected<Value>,
     pub(super) namespaces: &'a Reflected<PartialObject>,
-    pub(super) pods: &'a Reflected<PartialObject>,
+    /// The pods of each watch. Watches may overlap.
+    pub(super) pods: &'a [Arc<Reflected<PartialObject>>],
     /// The pods of this node, which may not have reported their addresses yet.
     pub(super) local: &'a [PartialObject],
     pub(super) dns: IpAddr,
@@ -116,12 +118,22 @@ impl PartialObject {
         self.address.iter().chain(&self.addresses).copied().find_map(A::from_ip)
     }
 
-    fn is_selected(&self, selector: &LabelSelector) -> bool {
+    pub(super) fn is_selected(&self, selector: &LabelSelector) -> bool {
         selector.matches(self.metadata.labels.as_ref().unwrap_or(&BTreeMap::new()))
     }
 }
 
-fn selector(selector_json: &Value) -> LabelSelector {
+/// Returns the direction of a policy type, the field of a policy that has its rules, and the field of a rule that has
+/// the peers.
+pub(super) fn rule_fields(policy_type: &str) -> (Direction, &'static str, &'static str) {
+    if policy_type == "Egress" {
+        (Direction::Egress, "egress", "to")
+    } else {
+        (Direction::Ingress, "ingress", "from")
+    }
+}
+
+pub(super) fn selector(selector_json: &Value) -> LabelSelector {
     if selector_json.is_null() {
         LabelSelector::everything()
     } else {
@@ -158,10 +170,13 @@ fn table_within<A: Address>(cluster: &Cluster<'_, A>, cost_max: usize) -> (Table
         cost_max,
         over_limit: BTreeSet::new(),
     };
+    let mut seen = HashSet::new();
     for pod in cluster
         .pods
-        .values()
-        .map(|pod| &**pod)
+        .iter()
+        .flat_map(|pods| pods.iter())
+        .filter(|(key, _)| cluster.pods.len() == 1 || seen.insert(*key))
+        .map(|(_, pod)| &**pod)
         .filter(|pod| !local_addresses.contains(&pod.address::<A>()))
         .chain(cluster.local)
         .chain([&dns, &proxy])
@@ -193,11 +208,7 @@ fn table_within<A: Address>(cluster: &Cluster<'_, A>, cost_max: usize) -> (Table
             .filter_map(|pod| pod.address::<A>())
             .collect();
         for policy_type in texts(spec, "policyTypes").filter(|_| !subjects.is_empty()) {
-            let (direction, list, peers) = if policy_type == "Egress" {
-                (Direction::Egress, "egress", "to")
-            } else {
-                (Direction::Ingress, "ingress", "from")
-            };
+            let (direction, list, peers) = rule_fields(policy_type);
             let allow = |rule: &Value| {
                 // An empty list allows all peers. A list that contains only blocks of the other family allows none.
                 let mut peers = if rule[peers][0].is_null() {
@@ -328,7 +339,6 @@ fn named_ports<'a, A: Address>(pods: &BTreeMap<&'a str, Vec<&'a PartialObject>>)
 #[cfg(test)]
 mod tests {
     use std::net::{Ipv4Addr, Ipv6Addr};
-    use std::sync::Arc;
 
     use serde_json::json;
     use trierarch_network::policy::Table;
@@ -353,7 +363,7 @@ mod tests {
         let cluster = Cluster {
             policies: &policies,
             namespaces: &BTreeMap::new(),
-            pods: &pods,
+            pods: &[Arc::new(pods)],
             local: &[pod("web", 200)],
             dns: [10, 96, 0, 10].into(),
             node_sources: [Ipv4Addr::new(192, 0, 2, 1), Ipv4Addr::new(10, 0, 0, 0)],
@@ -424,11 +434,10 @@ mod tests {
         let (table, _) = table(&Cluster {
             policies: &[(key("p"), policy.into())].into(),
             namespaces: &BTreeMap::new(),
-            pods: &[
+            pods: &[Arc::new(BTreeMap::from([
                 (key("old"), pod(&["10.0.0.2"]).into()),
                 (key("new"), pod(&["10.0.0.3", "fd00::3"]).into()),
-            ]
-            .into(),
+            ]))],
             local: &[pod(&["fd00::1"])],
             dns: [10, 96, 0, 10].into(),
             node_sources: [Ipv6Addr::LOCALHOST; 2],
