@@ -63,8 +63,8 @@ mod volumes;
 mod world;
 
 // The folders only group the files. Their modules are used through these paths.
-pub use self::framework::{action, clock, cluster, events, manager, perform, runner, work_queue};
-use self::framework::{cached_snapshot, index, throttle};
+pub use self::framework::{action, clock, cluster, events, manager, perform, runner, standby, work_queue};
+use self::framework::{cached_snapshot, index, node_totals, throttle};
 pub use self::objects::resources;
 use self::objects::{children, conditions, history, keys, names, node_facts, pod_facts, scalable, service_pods};
 

@@ -9,8 +9,10 @@ use trierarch_api::merge::json::merge;
 use trierarch_api::{GroupResource, Object, ObjectKey};
 
 use crate::action::{Action, Plan};
+use crate::cached_snapshot::CachedSnapshot;
 use crate::events::seconds;
 use crate::fake::FakeCluster;
+use crate::index::Index;
 use crate::pod_facts::is_ready;
 use crate::resources::PODS;
 use crate::runner::{Context, Controller};
@@ -114,10 +116,11 @@ impl World {
     }
 
     pub(crate) fn decide(&self, key: &ObjectKey) -> Plan {
+        let view = self.cluster.view();
         self.controller.decide(
             key,
             &Context {
-                view: &self.cluster.view(),
+                view: &CachedSnapshot::new(&view).with_index(&Index::build(&view)),
                 now: self.cluster.now(),
                 failure: None,
             },

@@ -5,17 +5,18 @@ mod plan;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap};
 
-use jiff::Timestamp;
 use parking_lot::Mutex;
 use trierarch_api::json::{at, texts};
 use trierarch_api::snapshot::Change;
 use trierarch_api::volumes::{ATTACHMENTS, CLAIMS, DRIVERS, VOLUMES, claim_names};
 use trierarch_api::{Object, ObjectKey, Snapshot};
 
-pub(crate) use self::plan::disk_name;
+use self::plan::DiskState;
+pub(crate) use self::plan::{Target, disk_name};
 use crate::action::Plan;
+use crate::index::{self, Tag};
 use crate::keys;
 use crate::pod_facts::is_ready;
 use crate::pod_gc::is_out_of_service;
@@ -26,8 +27,8 @@ use crate::runner::{Context, Controller};
 /// key for all of them, two plans never attach the same disk at the same time.
 #[derive(Default)]
 pub(crate) struct Attachments {
-    /// The time at which this leader first saw that no pod needs an attachment, by disk and node.
-    unneeded_since: Mutex<HashMap<String, BTreeMap<String, Timestamp>>>,
+    /// The states that are not empty, by disk.
+    states: Mutex<HashMap<String, DiskState>>,
 }
 
 fn disk_key(volume: &Object) -> Option<ObjectKey> {
@@ -35,7 +36,7 @@ fn disk_key(volume: &Object) -> Option<ObjectKey> {
 }
 
 fn node_key(attachment: &Object) -> ObjectKey {
-    ObjectKey::new(NODES, "", &plan::Target::of(attachment).node)
+    ObjectKey::new(NODES, "", &Target::of(attachment).node)
 }
 
 fn all_disks(view: &dyn Snapshot) -> Vec<ObjectKey> {
@@ -84,7 +85,7 @@ impl Controller for Attachments {
         } else if let Some(node) = keys::changed(change, &NODES)
             && change.old.as_deref().map(detach_state) != change.new.as_deref().map(detach_state)
         {
-            let attachments = view.list(&ATTACHMENTS, None);
+            let attachments = index::tagged(view, &ATTACHMENTS, Tag::AttachedTo(&node.name));
             let node_attachments = attachments.iter().filter(|attachment| node_key(attachment) == node);
             keys.extend(
                 node_attachments.filter_map(|attachment| disk_at(attachment, "/spec/source/persistentVolumeName")),
@@ -99,11 +100,11 @@ impl Controller for Attachments {
                 .get(key)
                 .map_or_else(Plan::nothing, |node| plan::node_status(&node, context.view));
         }
-        let mut unneeded_by_disk = self.unneeded_since.lock();
-        let mut unneeded_since = unneeded_by_disk.remove(&key.name).unwrap_or_default();
-        let plan = plan::disk_attachments(&key.name, context.view, &mut unneeded_since, context.now);
-        if !unneeded_since.is_empty() {
-            unneeded_by_disk.insert(key.name.clone(), unneeded_since);
+        let mut states = self.states.lock();
+        let mut state = states.remove(&key.name).unwrap_or_default();
+        let plan = plan::disk_attachments(&key.name, context.view, &mut state, context.now);
+        if !state.is_empty() {
+            states.insert(key.name.clone(), state);
         }
         plan
     }

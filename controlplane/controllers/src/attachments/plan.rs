@@ -11,6 +11,7 @@ use trierarch_api::volumes::{ATTACHMENTS, BUILT_IN, CLAIMS, DRIVERS, VOLUMES, at
 use trierarch_api::{Object, Snapshot};
 
 use crate::action::{Action, Plan, Report};
+use crate::index::{self, Tag};
 use crate::pod_facts::is_ready;
 use crate::pod_gc::is_out_of_service;
 use crate::resources::NODES;
@@ -25,7 +26,7 @@ pub(crate) fn disk_name(volume: &Object) -> Option<String> {
     Disk::of(volume).0.clone()
 }
 
-/// The result of [`disk_name`]. Each plan visits all volumes and attachments, so it must not parse them.
+/// The result of [`disk_name`], kept with the volume.
 struct Disk(Option<String>);
 
 impl Disk {
@@ -38,13 +39,13 @@ impl Disk {
 }
 
 /// The node and the PersistentVolume of a VolumeAttachment.
-pub(super) struct Target {
-    pub(super) node: String,
-    volume: String,
+pub(crate) struct Target {
+    pub(crate) node: String,
+    pub(crate) volume: String,
 }
 
 impl Target {
-    pub(super) fn of(attachment: &Object) -> Arc<Self> {
+    pub(crate) fn of(attachment: &Object) -> Arc<Self> {
         attachment.derived(|| {
             let value = attachment.spec_and_status();
             Self {
@@ -52,6 +53,22 @@ impl Target {
                 volume: at(&value, "/spec/source/persistentVolumeName").to_owned(),
             }
         })
+    }
+}
+
+/// What one plan for a disk passes on to the next.
+#[derive(Default)]
+pub(super) struct DiskState {
+    /// The time at which this leader first saw that no pod needs an attachment, by node.
+    unneeded_since: BTreeMap<String, Timestamp>,
+    /// The names of the attachments that earlier plans created and that the index may not have yet. Missing one would
+    /// attach the disk to a second node.
+    created: Vec<String>,
+}
+
+impl DiskState {
+    pub(super) fn is_empty(&self) -> bool {
+        self.unneeded_since.is_empty() && self.created.is_empty()
     }
 }
 
@@ -71,16 +88,15 @@ fn pods_of(volume: &Object, view: &dyn Snapshot) -> Vec<Arc<Object>> {
         .collect()
 }
 
-/// Plans the attachments of one disk, and updates `unneeded_since`, which maps each node to the time since which no pod
-/// has needed its attachment.
-pub(super) fn disk_attachments(
-    name: &str,
-    view: &dyn Snapshot,
-    unneeded_since: &mut BTreeMap<String, Timestamp>,
-    now: Timestamp,
-) -> Plan {
+/// Plans the attachments of one disk, and updates `state`.
+pub(super) fn disk_attachments(name: &str, view: &dyn Snapshot, state: &mut DiskState, now: Timestamp) -> Plan {
+    let DiskState {
+        unneeded_since,
+        created,
+    } = state;
+    created.retain(|name| (view.get(&ATTACHMENTS, "", name)).is_some_and(|one| !index::has_seen(view, &one)));
     let (mut plan, before) = (Plan::nothing(), std::mem::take(unneeded_since));
-    let mut volumes = view.list(&VOLUMES, None);
+    let mut volumes = index::tagged(view, &VOLUMES, Tag::Disk(name));
     volumes.retain(|volume| Disk::of(volume).0.as_deref() == Some(name));
     let Some(first) = volumes.first().map(|volume| volume.value()) else {
         return plan;
@@ -96,7 +112,8 @@ pub(super) fn disk_attachments(
         .collect();
 
     let mut attached = BTreeSet::new();
-    for attachment in view.list(&ATTACHMENTS, None) {
+    let tags = Vec::from_iter(volumes.iter().map(|volume| Tag::Attaches(&volume.name)));
+    for attachment in index::tagged_any(view, &ATTACHMENTS, &tags, created.iter().map(String::as_str)) {
         let target = Target::of(&attachment);
         if !volumes.iter().any(|volume| target.volume == volume.name) {
             continue;
@@ -139,7 +156,9 @@ pub(super) fn disk_attachments(
             _ => {
                 let spec =
                     json!({"attacher": driver, "nodeName": node, "source": {"persistentVolumeName": volume.name}});
-                let attachment = json!({"metadata": {"name": attachment_name(source, node)}, "spec": spec});
+                let object_name = attachment_name(source, node);
+                let attachment = json!({"metadata": {"name": object_name}, "spec": spec});
+                created.push(object_name);
                 plan.actions.push(Action::create(ATTACHMENTS, "", attachment));
                 attached.insert(node.clone());
             }
@@ -160,7 +179,8 @@ pub(super) fn node_status(node: &Object, view: &dyn Snapshot) -> Plan {
         }
         disk_name(&*view.get(&VOLUMES, "", &target.volume)?)
     };
-    let disks: BTreeSet<String> = view.list(&ATTACHMENTS, None).iter().filter_map(disk).collect();
+    let attachments = index::tagged(view, &ATTACHMENTS, Tag::AttachedTo(&node.name));
+    let disks: BTreeSet<String> = attachments.iter().filter_map(disk).collect();
     if items(&node.value()["status"], "volumesAttached")
         .map(|listed| str_field(listed, "name"))
         .eq(&disks)

@@ -1,5 +1,6 @@
 //! The DaemonSet controller, which runs one pod on each node that is eligible for the pod template.
 
+mod candidates;
 mod plan;
 #[cfg(test)]
 mod tests;

@@ -9,15 +9,14 @@ use trierarch_api::json::{at, flag, items, number, or, push};
 use trierarch_api::placement::{admits, tolerates};
 use trierarch_api::{Object, Snapshot};
 
+use super::candidates::{self, REQUIRED_AFFINITY};
 use crate::action::{Plan, StatusWrite};
 use crate::children::{self, BURST, int_or_percent};
 use crate::history::{History, LABEL};
 use crate::names;
 use crate::node_facts::NodeFacts;
 use crate::pod_facts::replaceable_in;
-use crate::resources::{NODES, PODS};
-
-const REQUIRED_AFFINITY: &str = "requiredDuringSchedulingIgnoredDuringExecution";
+use crate::resources::PODS;
 
 #[derive(Default, serde::Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -47,7 +46,7 @@ pub(super) fn plan(set: &Object, view: &dyn Snapshot, now: Timestamp) -> Result<
     // The nodes that need a pod, the pods to delete, the nodes with an available but outdated pod, and the number of
     // nodes that already count against `maxSurge` or `maxUnavailable`.
     let (mut needing_pod, mut to_delete, mut outdated, mut updating_nodes) = (Vec::new(), Vec::new(), Vec::new(), 0);
-    let nodes = view.list(&NODES, None);
+    let nodes = candidates::nodes(set, &template["spec"], by_node.keys().map(String::as_str), view);
     for node in &nodes {
         let node_pods = by_node.remove(&node.name).unwrap_or_default();
         let (may_stay, is_wanted) = node_eligibility(&template["spec"], node);

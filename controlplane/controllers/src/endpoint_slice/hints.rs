@@ -3,15 +3,16 @@
 //! `Spec:` Kubernetes "Service", traffic distribution, and "Topology Aware Routing".
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use serde_json::{Value, json};
-use trierarch_api::Object;
 use trierarch_api::json::{at, str_field};
 use trierarch_api::kinds::service::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
+use trierarch_api::{Object, Snapshot};
 
 use super::ZONE;
+use crate::index;
 use crate::node_facts::NodeFacts;
+use crate::resources::NODES;
 
 /// The greatest load of a zone's endpoints, in percent of the average.
 const LOAD_PERCENT_MAX: u128 = 120;
@@ -40,19 +41,66 @@ pub(super) enum Disabled {
 
 /// What a node adds to the expected traffic of its zone.
 #[derive(PartialEq, Eq)]
-pub(super) struct NodeWeight<'a> {
-    zone: &'a str,
+pub(crate) struct NodeWeight {
+    zone: String,
     cpu_millis: u64,
 }
 
-impl<'a> NodeWeight<'a> {
+impl NodeWeight {
     /// Returns `None` for a master and for a node that is not ready.
-    pub(super) fn of(node: &'a Object) -> Option<Self> {
+    pub(crate) fn of(node: &Object) -> Option<Self> {
         let facts = NodeFacts::of(node);
         (facts.is_ready && !MASTER_LABELS.iter().any(|label| node.labels.contains_key(*label))).then(|| Self {
-            zone: node.labels.get(ZONE).map_or("", String::as_str),
+            zone: node.labels.get(ZONE).cloned().unwrap_or_default(),
             cpu_millis: facts.allocatable_cpu_millis,
         })
+    }
+
+    fn is_known(&self) -> bool {
+        !self.zone.is_empty() && self.cpu_millis > 0
+    }
+}
+
+/// The sum of the nodes' weights in each zone.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct ZoneWeights {
+    /// No value is zero.
+    cpu_millis: BTreeMap<String, u128>,
+    /// The number of nodes without a zone or without allocatable CPU.
+    unknown_nodes: usize,
+}
+
+impl ZoneWeights {
+    /// Returns the weights from the index, or else from all nodes.
+    pub(crate) fn read(view: &dyn Snapshot) -> Self {
+        if let Some(totals) = index::node_totals(view) {
+            return totals.zones.clone();
+        }
+        let mut weights = Self::default();
+        for weight in view.list(&NODES, None).iter().filter_map(|node| NodeWeight::of(node)) {
+            weights.add(&weight);
+        }
+        weights
+    }
+
+    pub(crate) fn add(&mut self, node: &NodeWeight) {
+        if node.is_known() {
+            *self.cpu_millis.entry(node.zone.clone()).or_default() += u128::from(node.cpu_millis);
+        } else {
+            self.unknown_nodes += 1;
+        }
+    }
+
+    /// Subtracts a weight that was added before.
+    pub(crate) fn remove(&mut self, node: &NodeWeight) {
+        if !node.is_known() {
+            self.unknown_nodes -= 1;
+        } else if let Some(sum) = self.cpu_millis.get_mut(&node.zone) {
+            *sum -= u128::from(node.cpu_millis);
+            if *sum == 0 {
+                self.cpu_millis.remove(&node.zone);
+            }
+        }
     }
 }
 
@@ -65,12 +113,11 @@ pub(super) fn is_auto(service: &Value) -> bool {
     matches!(mode, Some("Auto" | "auto"))
 }
 
-/// Adds hints to the endpoints of one address family. `nodes` is needed only if [`is_auto`] holds.
-pub(super) fn add(service: &Value, nodes: &[Arc<Object>], mut endpoints: Vec<&mut Value>) -> Result<(), Disabled> {
+/// Adds hints to the endpoints of one address family. `weights` is needed only if [`is_auto`] holds.
+pub(super) fn add(service: &Value, weights: &ZoneWeights, mut endpoints: Vec<&mut Value>) -> Result<(), Disabled> {
     endpoints.retain(|endpoint| endpoint["conditions"]["ready"] == true);
     if is_auto(service) {
-        let weights = Vec::from_iter(nodes.iter().filter_map(|node| NodeWeight::of(node)));
-        return balance(&weights, endpoints);
+        return balance(weights, endpoints);
     }
     let sources: &[(&str, &str)] = match at(service, "/spec/trafficDistribution") {
         "PreferClose" | "PreferSameZone" => &[("forZones", "zone")],
@@ -88,9 +135,9 @@ pub(super) fn add(service: &Value, nodes: &[Arc<Object>], mut endpoints: Vec<&mu
 }
 
 /// Gives each zone its share of the endpoints. An endpoint serves another zone only if its own has enough.
-fn balance(nodes: &[NodeWeight<'_>], endpoints: Vec<&mut Value>) -> Result<(), Disabled> {
+fn balance(weights: &ZoneWeights, endpoints: Vec<&mut Value>) -> Result<(), Disabled> {
     let homes = Vec::from_iter(endpoints.iter().map(|endpoint| str_field(endpoint, "zone")));
-    let mut places = shares(nodes, &homes)?;
+    let mut places = shares(weights, &homes)?;
     let mut surplus = Vec::new();
     for endpoint in endpoints {
         match places.get_mut(str_field(endpoint, "zone")) {
@@ -109,19 +156,19 @@ fn balance(nodes: &[NodeWeight<'_>], endpoints: Vec<&mut Value>) -> Result<(), D
 }
 
 /// Returns the number of endpoints for each zone, in proportion to its CPUs. `homes` has the zone of each endpoint.
-fn shares(nodes: &[NodeWeight<'_>], homes: &[&str]) -> Result<BTreeMap<String, u128>, Disabled> {
+fn shares(weights: &ZoneWeights, homes: &[&str]) -> Result<BTreeMap<String, u128>, Disabled> {
     #[derive(Default)]
     struct Zone {
         cpu_millis: u128,
         own_endpoints: u128,
         share: u128,
     }
+    if weights.unknown_nodes > 0 {
+        return Err(Disabled::NodeWithoutZone);
+    }
     let mut zones: BTreeMap<&str, Zone> = BTreeMap::new();
-    for node in nodes {
-        if node.zone.is_empty() || node.cpu_millis == 0 {
-            return Err(Disabled::NodeWithoutZone);
-        }
-        zones.entry(node.zone).or_default().cpu_millis += u128::from(node.cpu_millis);
+    for (name, cpu_millis) in &weights.cpu_millis {
+        zones.entry(name).or_default().cpu_millis = *cpu_millis;
     }
     match zones.len() {
         0 | 1 => return Err(Disabled::OneZone),
@@ -177,9 +224,12 @@ mod tests {
             ("ab ", "ab", Err(Disabled::NodeWithoutZone)),
             ("ab", "a ", Err(Disabled::EndpointWithoutZone)),
         ] {
-            let nodes = Vec::from_iter(zones(nodes).map(|zone| NodeWeight { zone, cpu_millis: 1000 }));
+            let mut weights = ZoneWeights::default();
+            for zone in zones(nodes).map(str::to_owned) {
+                weights.add(&NodeWeight { zone, cpu_millis: 1000 });
+            }
             let mut endpoints = Vec::from_iter(zones(homes).map(|zone| json!({"zone": zone})));
-            let result = balance(&nodes, endpoints.iter_mut().collect());
+            let result = balance(&weights, endpoints.iter_mut().collect());
             let hints = String::from_iter(endpoints.iter().map(|endpoint| at(endpoint, "/hints/forZones/0/name")));
             assert_eq!(hints.is_empty(), result.is_err());
             assert_eq!(result.map(|()| hints.as_str()), expected, "{homes}");
@@ -203,7 +253,10 @@ mod tests {
             let metadata = json!({"annotations": {TOPOLOGY_MODE: mode}});
             let service = json!({"metadata": metadata, "spec": {"trafficDistribution": preference}});
             let mut endpoint = json!({"zone": "a", "nodeName": "n1", "conditions": {"ready": is_ready}});
-            assert_eq!(add(&service, &[], vec![&mut endpoint]).is_err(), mode == "Auto");
+            assert_eq!(
+                add(&service, &ZoneWeights::default(), vec![&mut endpoint]).is_err(),
+                mode == "Auto"
+            );
             assert_eq!(endpoint["hints"], expected);
         }
     }

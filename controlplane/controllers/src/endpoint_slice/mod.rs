@@ -8,6 +8,7 @@ mod tests;
 
 use std::collections::HashMap;
 
+pub(crate) use hints::{NodeWeight, ZoneWeights};
 pub use plan::plan;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{IndexTerm, ObjectKey, Snapshot};
@@ -28,7 +29,8 @@ const ZONE: &str = "topology.kubernetes.io/zone";
 pub struct EndpointSliceController;
 
 pub(crate) fn has_automatic_hints(service: &trierarch_api::Object) -> bool {
-    hints::is_auto(&service.value())
+    struct IsAuto(bool);
+    service.derived(|| IsAuto(hints::is_auto(&service.value()))).0
 }
 
 impl Controller for EndpointSliceController {
@@ -57,8 +59,7 @@ impl Controller for EndpointSliceController {
             let zone = |node: &Option<std::sync::Arc<trierarch_api::Object>>| {
                 node.as_ref().and_then(|node| node.labels.get(ZONE).cloned())
             };
-            let [before, after] =
-                [&change.old, &change.new].map(|node| node.as_deref().and_then(hints::NodeWeight::of));
+            let [before, after] = [&change.old, &change.new].map(|node| node.as_deref().and_then(NodeWeight::of));
             if zone(&change.old) != zone(&change.new)
                 && let Some(node) = crate::keys::changed(change, &NODES)
             {
@@ -109,12 +110,20 @@ impl Controller for EndpointSliceController {
                 zones.insert(node, zone);
             }
         }
-        let nodes = if hints::is_auto(&service.value()) {
-            context.view.list(&NODES, None)
+        let weights = if has_automatic_hints(&service) {
+            ZoneWeights::read(context.view)
         } else {
-            Vec::new()
+            ZoneWeights::default()
         };
         let mark = scale_to_zero::mark(&key.namespace, &selector, context.view);
-        plan::plan_with_nodes(&service, &pods, &zones, &nodes, mark, &slices, context.view.revision())
+        plan::plan_with_nodes(
+            &service,
+            &pods,
+            &zones,
+            &weights,
+            mark,
+            &slices,
+            context.view.revision(),
+        )
     }
 }

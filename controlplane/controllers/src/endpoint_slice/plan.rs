@@ -8,7 +8,7 @@ use trierarch_api::Object;
 use trierarch_api::scale_to_zero::{AFTER, Mark};
 
 use super::pack::{Group, Owner, pack};
-use super::{MANAGED_BY, MANAGER, SERVICE_NAME, hints};
+use super::{MANAGED_BY, MANAGER, SERVICE_NAME, ZoneWeights, hints};
 use crate::action::{Action, Plan, Report};
 use crate::service_pods::{self, HEADLESS, PodNetwork, hostname, ports, target};
 
@@ -20,15 +20,15 @@ pub fn plan(
     slices: &[Arc<Object>],
     revision: u64,
 ) -> Plan {
-    plan_with_nodes(service, pods, zones, &[], None, slices, revision)
+    plan_with_nodes(service, pods, zones, &ZoneWeights::default(), None, slices, revision)
 }
 
-/// Like [`plan`], with the nodes that the topology mode `Auto` depends on, and the mark for scale to zero.
+/// Like [`plan`], with the weights that the topology mode `Auto` depends on, and the mark for scale to zero.
 pub(super) fn plan_with_nodes(
     service: &Object,
     pods: &[Arc<Object>],
     zones: &HashMap<String, String>,
-    nodes: &[Arc<Object>],
+    weights: &ZoneWeights,
     mark: Option<Mark>,
     slices: &[Arc<Object>],
     revision: u64,
@@ -61,7 +61,7 @@ pub(super) fn plan_with_nodes(
             group.endpoints.push(endpoint(service, pod, &network, ip, zones));
         }
         let endpoints = by_ports.values_mut().flat_map(|group| &mut group.endpoints);
-        if let Err(why) = hints::add(&value, nodes, endpoints.collect()) {
+        if let Err(why) = hints::add(&value, weights, endpoints.collect()) {
             let message = format!("{why}, addressType: {}", if ipv6 { "IPv6" } else { "IPv4" });
             reports.push(Action::Record(Report::warning(
                 service,

@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use actix::{Actor, Arbiter};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
 use trierarch_api::{ObjectKey, Snapshot};
 
+use super::full_pass;
 use crate::cached_snapshot::CachedSnapshot;
 use crate::clock::Clock;
 use crate::cluster::{Cluster, Notice};
@@ -76,6 +77,7 @@ impl Manager {
             // Subscribe first, so that no change is missed between the initial list and the start of the stream.
             let changes = cluster.subscribe();
             let index = Arc::<Mutex<Index>>::default();
+            let full_pass = Arc::<Notify>::default();
             let recorders = Arc::new(Recorders::start(Arc::clone(&cluster), clock.clone()));
             let running: Vec<Running> = controllers
                 .into_iter()
@@ -89,6 +91,7 @@ impl Manager {
                         recorder,
                         queue.clone(),
                         Arc::clone(&index),
+                        Arc::clone(&full_pass),
                     )
                     .start();
                     Running {
@@ -102,7 +105,9 @@ impl Manager {
             if ready.send((running.clone(), recorders)).is_err() {
                 return;
             }
-            dispatch(cluster, changes, running, index, stopped).await;
+            // The task stops with the arbiter.
+            actix::spawn(full_pass::run(running.clone(), clock, Arc::clone(&full_pass)));
+            dispatch(cluster, changes, running, index, full_pass, stopped).await;
         });
         let (running, recorders) = started
             .await
@@ -121,6 +126,7 @@ async fn dispatch(
     mut changes: tokio::sync::mpsc::Receiver<Notice>,
     running: Vec<Running>,
     index: Arc<Mutex<Index>>,
+    full_pass: Arc<Notify>,
     mut stopped: oneshot::Receiver<()>,
 ) {
     for running in &running {
@@ -129,7 +135,8 @@ async fn dispatch(
             actix::spawn(forward_alarms(alarms, running.clone()));
         }
     }
-    resync(&*cluster.snapshot(), &mut index.lock(), &running);
+    // No other task has run on this thread yet, so no controller decides anything before the index is complete.
+    resync(&*cluster.snapshot(), &mut index.lock(), &running, &full_pass);
     let mut notices = Vec::new();
     loop {
         tokio::select! {
@@ -142,6 +149,7 @@ async fn dispatch(
             &*cluster.snapshot(),
             &mut index.lock(),
             &running,
+            &full_pass,
             std::mem::take(&mut notices),
         );
         if !changes.is_empty() {
@@ -157,7 +165,13 @@ async fn forward_alarms(mut alarms: tokio::sync::mpsc::UnboundedReceiver<ObjectK
     }
 }
 
-fn dispatch_batch(snapshot: &dyn Snapshot, index: &mut Index, running: &[Running], notices: Vec<Notice>) {
+fn dispatch_batch(
+    snapshot: &dyn Snapshot,
+    index: &mut Index,
+    running: &[Running],
+    full_pass: &Notify,
+    notices: Vec<Notice>,
+) {
     let mut changes = Vec::with_capacity(notices.len());
     for notice in notices {
         match notice {
@@ -165,7 +179,7 @@ fn dispatch_batch(snapshot: &dyn Snapshot, index: &mut Index, running: &[Running
                 index.apply(&change);
                 changes.push(change);
             }
-            Notice::Resync => resync(snapshot, index, running),
+            Notice::Resync => resync(snapshot, index, running, full_pass),
         }
     }
     let view = CachedSnapshot::new(snapshot).with_index(index);
@@ -192,9 +206,12 @@ fn dispatch_batch(snapshot: &dyn Snapshot, index: &mut Index, running: &[Running
     }
 }
 
-fn resync(snapshot: &dyn Snapshot, index: &mut Index, running: &[Running]) {
+fn resync(snapshot: &dyn Snapshot, index: &mut Index, running: &[Running], full_pass: &Notify) {
     *index = Index::build(snapshot);
-    running.iter().for_each(|running| running.resync(snapshot));
+    let view = CachedSnapshot::new(snapshot).with_index(index);
+    let recent = full_pass::recent_changes(&view);
+    running.iter().for_each(|running| running.resync(&view, &recent));
+    full_pass.notify_one();
 }
 
 impl Handle {

@@ -1,7 +1,7 @@
 //! The reconcile loop that runs each controller: takes a key from the queue, gets a plan from the controller, performs
 //! it, and retries with backoff.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ use actix::{
 };
 use jiff::Timestamp;
 use parking_lot::Mutex;
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use trierarch_api::snapshot::Change;
 use trierarch_api::{Object, ObjectKey, Snapshot};
 
@@ -28,8 +28,10 @@ use crate::work_queue::WorkQueue;
 
 /// The capacity of the actor's mailbox. A [`Kick`] carries no data, so one pending message is enough.
 const MAILBOX_CAPACITY: usize = 4;
-/// The maximum number of plans that one controller performs concurrently.
+/// The maximum number of plans that one controller performs concurrently for changes and timers.
 const IN_FLIGHT_MAX: usize = 32;
+/// The same for the full pass. The limits are separate, so that neither kind of work can block the other.
+const FULL_PASS_IN_FLIGHT_MAX: usize = 16;
 /// How long a controller reconciles before it yields the thread to the dispatcher and the other controllers.
 const TIME_SLICE: Duration = Duration::from_millis(5);
 
@@ -83,10 +85,23 @@ pub(crate) struct SharedQueue(pub(crate) Arc<Mutex<WorkQueue>>);
 #[rtype(result = "()")]
 pub(crate) struct Kick;
 
+/// Lets the runner reconcile keys of the [full pass](super::full_pass) for this long. The result is false if the runner
+/// could not start any. At most one such message is pending for all runners together.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub(crate) struct ContinueFullPass(pub(crate) Duration);
+
 /// Sent by the manager when leadership ends.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Stop;
+
+/// Why a key is reconciled.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Cause {
+    ChangeOrTimer,
+    FullPass,
+}
 
 /// The actor of one controller.
 pub(crate) struct Runner {
@@ -100,6 +115,9 @@ pub(crate) struct Runner {
     failures: HashMap<ObjectKey, Failure>,
     throttle: Throttle,
     in_flight: usize,
+    full_pass_in_flight: usize,
+    /// Notified when the full pass may be able to continue.
+    full_pass: Arc<Notify>,
     timer: Option<(Timestamp, SpawnHandle)>,
 }
 
@@ -111,6 +129,7 @@ impl Runner {
         recorder: Recorder,
         queue: SharedQueue,
         index: Arc<Mutex<Index>>,
+        full_pass: Arc<Notify>,
     ) -> Self {
         Self {
             controller,
@@ -123,6 +142,8 @@ impl Runner {
             failures: HashMap::new(),
             throttle: Throttle::default(),
             in_flight: 0,
+            full_pass_in_flight: 0,
+            full_pass,
             timer: None,
         }
     }
@@ -131,7 +152,7 @@ impl Runner {
         if self.is_yielding {
             return;
         }
-        let (index, slice_end) = (Arc::clone(&self.index), (self.clock)() + TIME_SLICE);
+        let slice_end = (self.clock)() + TIME_SLICE;
         while self.in_flight < IN_FLIGHT_MAX {
             let now = (self.clock)();
             if now > slice_end {
@@ -145,39 +166,55 @@ impl Runner {
             let Some(key) = self.queue.0.lock().take(now) else {
                 break;
             };
-            let (snapshot, index) = (self.cluster.snapshot(), index.lock());
-            let view = CachedSnapshot::new(&*snapshot).with_index(&index);
-            let context = Context {
-                view: &view,
-                now,
-                failure: self.failures.get(&key),
-            };
-            match catch_unwind(AssertUnwindSafe(|| self.controller.decide(&key, &context))) {
-                // The plan takes an object that cannot be read for deleted. The reader has reported that object.
-                Ok(_) if snapshot.has_failed_read() => self.retry_later(key, now),
-                Ok(plan) => {
-                    if plan.is_empty() && plan.requeue_after.is_none() {
-                        self.cancel_timer_if_deleted(&key, &context);
-                    }
-                    let throttled_until = self.throttle.record(now, (self.clock)());
-                    self.start(key, plan, throttled_until, ctx);
-                }
-                Err(panic) => {
-                    tracing::error!(
-                        controller = self.controller.name(),
-                        namespace = key.namespace,
-                        name = key.name,
-                        error = panic_text(&*panic),
-                        "Reconciliation panicked"
-                    );
-                    self.retry_later(key, now);
-                }
-            }
+            self.reconcile(key, Cause::ChangeOrTimer, now, ctx);
         }
         // While no plan can start, a timer that is due would fire in a loop. This function is called again when the
         // next plan completes.
         if self.in_flight < IN_FLIGHT_MAX {
             self.set_timer(ctx);
+        }
+    }
+
+    fn reconcile(&mut self, key: ObjectKey, cause: Cause, now: Timestamp, ctx: &mut ActorShell<Self>) {
+        let index = Arc::clone(&self.index);
+        let (snapshot, index) = (self.cluster.snapshot(), index.lock());
+        let view = CachedSnapshot::new(&*snapshot).with_index(&index);
+        let context = Context {
+            view: &view,
+            now,
+            failure: self.failures.get(&key),
+        };
+        match catch_unwind(AssertUnwindSafe(|| self.controller.decide(&key, &context))) {
+            // The plan takes an object that cannot be read for deleted. The reader has reported that object.
+            Ok(_) if snapshot.has_failed_read() => self.retry_later(key, now),
+            Ok(plan) => {
+                if plan.is_empty() && plan.requeue_after.is_none() {
+                    self.cancel_timer_if_deleted(&key, &context);
+                }
+                let throttled_until = match cause {
+                    Cause::ChangeOrTimer => self.throttle.record(now, (self.clock)()),
+                    // The full pass would use up the budget, and every changed key would then be delayed.
+                    Cause::FullPass => None,
+                };
+                self.start(key, plan, cause, throttled_until, ctx);
+            }
+            Err(panic) => {
+                tracing::error!(
+                    controller = self.controller.name(),
+                    namespace = key.namespace,
+                    name = key.name,
+                    error = panic_text(&*panic),
+                    "Reconciliation panicked"
+                );
+                self.retry_later(key, now);
+            }
+        }
+    }
+
+    fn in_flight_for(&mut self, cause: Cause) -> &mut usize {
+        match cause {
+            Cause::ChangeOrTimer => &mut self.in_flight,
+            Cause::FullPass => &mut self.full_pass_in_flight,
         }
     }
 
@@ -195,7 +232,14 @@ impl Runner {
         }
     }
 
-    fn start(&mut self, key: ObjectKey, plan: Plan, throttled_until: Option<Timestamp>, ctx: &mut ActorShell<Self>) {
+    fn start(
+        &mut self,
+        key: ObjectKey,
+        plan: Plan,
+        cause: Cause,
+        throttled_until: Option<Timestamp>,
+        ctx: &mut ActorShell<Self>,
+    ) {
         let requeue_after = plan.requeue_after;
         if plan.is_empty() {
             self.finish(&key, requeue_after, Outcome::Done);
@@ -209,11 +253,14 @@ impl Runner {
             status = plan.status.is_some(),
             "Performing a plan"
         );
-        self.in_flight += 1;
+        *self.in_flight_for(cause) += 1;
         let (cluster, recorder) = (Arc::clone(&self.cluster), self.recorder.clone());
         let work = async move { perform(&cluster, &recorder, plan).await };
         ctx.spawn(work.into_actor(self).map(move |outcome, runner, ctx| {
-            runner.in_flight -= 1;
+            *runner.in_flight_for(cause) -= 1;
+            if cause == Cause::FullPass {
+                runner.full_pass.notify_one();
+            }
             runner.finish(&key, requeue_after, outcome);
             runner.release(key, throttled_until, ctx);
             runner.drive(ctx);
@@ -296,6 +343,25 @@ impl Handler<Kick> for Runner {
     }
 }
 
+impl Handler<ContinueFullPass> for Runner {
+    type Result = bool;
+
+    fn handle(&mut self, ContinueFullPass(slice): ContinueFullPass, ctx: &mut Self::Context) -> bool {
+        let (mut now, mut has_progressed) = ((self.clock)(), false);
+        let slice_end = now + slice;
+        while now < slice_end && self.full_pass_in_flight < FULL_PASS_IN_FLIGHT_MAX {
+            let Some(key) = self.queue.0.lock().take_from_backlog(now) else {
+                break;
+            };
+            self.reconcile(key, Cause::FullPass, now, ctx);
+            (now, has_progressed) = ((self.clock)(), true);
+        }
+        // The plans may have asked for timers.
+        self.drive(ctx);
+        has_progressed
+    }
+}
+
 impl Handler<Stop> for Runner {
     type Result = ();
 
@@ -348,15 +414,22 @@ impl Running {
         self.kick();
     }
 
-    /// Queues all keys of the controller, behind those of changes.
-    pub(crate) fn resync(&self, view: &dyn Snapshot) {
-        let mut keys = Vec::new();
-        isolate(self.controller.name(), None, || keys = self.controller.all(view));
+    /// Queues all keys of the controller for the full pass, first those that the `recent` changes affect.
+    pub(crate) fn resync(&self, view: &dyn Snapshot, recent: &[Change]) {
+        let (name, mut affected, mut all) = (self.controller.name(), Vec::new(), Vec::new());
+        let (mut keys, mut seen) = (Vec::new(), HashSet::new());
+        for change in recent {
+            isolate(name, change.new.as_deref(), || {
+                self.controller.wake(change, view, &mut affected)
+            });
+            keys.extend(affected.drain(..).filter(|key| seen.insert(key.clone())));
+        }
+        isolate(name, None, || all = self.controller.all(view));
+        keys.extend(all.into_iter().filter(|key| !seen.contains(key)));
         let mut queue = self.queue.0.lock();
         // The deletions of these objects may be among the dropped changes.
         keys.extend(queue.keys_with_timers());
         queue.add_to_backlog(keys);
-        self.kick();
     }
 
     fn kick(&self) {

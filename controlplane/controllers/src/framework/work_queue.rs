@@ -21,10 +21,8 @@ const IDLE_CAPACITY: usize = 64;
 #[derive(Default)]
 pub struct WorkQueue {
     ready: VecDeque<ObjectKey>,
-    /// The keys of a resync. Few of them need any write, so they join `ready` one by one and do not delay new changes.
+    /// The keys of the [full pass](super::full_pass). Few of them need any write, so they do not delay `ready`.
     backlog: VecDeque<ObjectKey>,
-    /// The key that last left `backlog`, while it waits in `ready`.
-    promoted: Option<ObjectKey>,
     /// The keys that wait in `ready`, or that were added again while being processed, and since when if that is known.
     dirty: HashMap<ObjectKey, Option<Timestamp>>,
     processing: HashSet<ObjectKey>,
@@ -172,19 +170,33 @@ impl WorkQueue {
             self.due.remove(&key);
             self.add_since(key, Some(at));
         }
-        while self.promoted.is_none()
-            && let Some(key) = self.backlog.pop_front()
-        {
-            self.promoted = (!self.processing.contains(&key)).then(|| key.clone());
-            self.add_since(key, Some(now));
-        }
         let key = self.ready.pop_front()?;
-        self.promoted.take_if(|promoted| *promoted == key);
         if let Some(since) = self.dirty.remove(&key).flatten() {
             self.waits.observe(now.duration_since(since).as_secs_f64().max(0.0));
         }
         self.processing.insert(key.clone());
         Some(key)
+    }
+
+    /// Takes the next key of a resync. The caller must call [`WorkQueue::done`] afterwards.
+    pub(crate) fn take_from_backlog(&mut self, now: Timestamp) -> Option<ObjectKey> {
+        while let Some(key) = self.backlog.pop_front() {
+            // The plan in flight may be older than the resync, so that key must be reconciled again.
+            if self.processing.contains(&key) || self.dirty.contains_key(&key) {
+                self.add_since(key, Some(now));
+                continue;
+            }
+            self.adds += 1;
+            self.processing.insert(key.clone());
+            return Some(key);
+        }
+        self.backlog.shrink_to_fit();
+        None
+    }
+
+    /// Checks whether any key of a resync still waits.
+    pub(crate) fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty()
     }
 
     /// Marks a key as processed. If it was added again in the meantime, it is requeued.
@@ -236,8 +248,22 @@ mod tests {
         queue.add_to_backlog(["a", "b"].map(key).into());
         queue.add_to_backlog(["c", "b"].map(key).into());
         queue.add(key("new"));
-        let taken = std::iter::from_fn(|| queue.take(Timestamp::UNIX_EPOCH));
-        assert_eq!(Vec::from_iter(taken), ["new", "a", "b", "c"].map(key));
+        assert_eq!([queue.take(at(0)), queue.take(at(0))], [Some(key("new")), None]);
+        let taken = std::iter::from_fn(|| queue.take_from_backlog(at(0)));
+        assert_eq!(Vec::from_iter(taken), ["a", "b", "c"].map(key));
+    }
+
+    #[test]
+    fn a_resync_neither_loses_nor_duplicates_a_key_that_is_queued_or_in_flight() {
+        let mut queue = WorkQueue::default();
+        queue.add(key("in-flight"));
+        queue.add(key("queued"));
+        assert_eq!(queue.take(at(0)), Some(key("in-flight")));
+        queue.add_to_backlog(["in-flight", "queued"].map(key).into());
+        assert_eq!(queue.take_from_backlog(at(0)), None);
+        assert_eq!([queue.take(at(0)), queue.take(at(0))], [Some(key("queued")), None]);
+        queue.done(&key("in-flight"));
+        assert_eq!([queue.take(at(0)), queue.take(at(0))], [Some(key("in-flight")), None]);
     }
 
     #[test]

@@ -3,6 +3,7 @@
 
 mod release;
 pub(crate) mod replicas;
+pub(crate) mod reports;
 #[cfg(test)]
 mod tests;
 
@@ -12,21 +13,21 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::Value;
 use trierarch_api::json::{number, str_field};
-use trierarch_api::scale_to_zero::{AFTER, CONDITION, Mark, REPORT, Report, idle_time};
+use trierarch_api::scale_to_zero::{AFTER, CONDITION, Mark, idle_time};
 use trierarch_api::selector::LabelSelector;
 use trierarch_api::snapshot::Change;
-use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot};
+use trierarch_api::{Object, ObjectKey, Snapshot};
 
 use self::release::{Release, SECRETS};
+use self::reports::{LEASE_NAMESPACE, Nodes, report};
 use crate::action::Plan;
-use crate::endpoint_slice::{MANAGED_BY, MANAGER, SERVICE_NAME};
+use crate::endpoint_slice::SERVICE_NAME;
 use crate::index::{self, Tag};
 use crate::node_facts::NodeFacts;
 use crate::pod_facts::{condition, time};
 use crate::resources::{DEPLOYMENTS, ENDPOINT_SLICES, LEASES, NODES, SERVICES};
 use crate::{keys, service_pods};
 
-const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// How long draining, and then the deletion of the pods, may take before the attempt is given up.
 const STEP_SECONDS_MAX: i64 = 15;
 
@@ -121,10 +122,6 @@ fn services(namespace: &str, pod_labels: &Value, view: &dyn Snapshot) -> Vec<Arc
     all
 }
 
-fn report(lease: &Object) -> Arc<Option<Report>> {
-    lease.derived(|| serde_json::from_str(lease.value()["metadata"]["annotations"][REPORT].as_str()?).ok())
-}
-
 /// Appends the keys of the Services whose mark a change of a Deployment may affect.
 pub(crate) fn wake_services(change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
     if change.old.as_deref().map(participant) != change.new.as_deref().map(participant) {
@@ -181,7 +178,7 @@ pub(crate) fn wake_deployments(change: &Change, view: &dyn Snapshot, keys: &mut 
             _ if before == after => {}
             (Some(Some(before)), Some(Some(after))) => {
                 let added = |old: &[u64], new: &[u64], revision| new.contains(&revision) && !old.contains(&revision);
-                let mut slices = view.list(&ENDPOINT_SLICES, None);
+                let mut slices = index::tagged(view, &ENDPOINT_SLICES, Tag::ScalesToZero(None));
                 slices.retain(|slice| {
                     added(&before.idle, &after.idle, slice.resource_version)
                         || added(&before.wanted, &after.wanted, slice.resource_version)
@@ -217,8 +214,6 @@ pub(crate) fn next(
     if let Some(state) = obstacle(spec, &services) {
         return Some((state, None));
     }
-    let nodes = Nodes::read(&services, view);
-    let awake = if nodes.are_reporting { ACTIVE } else { NODE_SILENT };
     let is_rolled_out = ["replicas", "updatedReplicas", "availableReplicas"]
         .iter()
         .all(|count| status[count] == spec["replicas"]);
@@ -230,18 +225,26 @@ pub(crate) fn next(
     let is_changed = number(status, "observedGeneration") != deployment.generation
         && saved.is_none_or(|saved| saved.generation != deployment.generation);
     let stored = marking_state(&value);
-    let state = match stored {
-        // A change is rolled out at once, so that its author learns whether it works.
-        _ if is_changed || nodes.has_older_agent => awake,
-        Some(IDLE) if is_stopped && !nodes.want => IDLE,
-        // Opening the Services now would send requests to pods that are about to be deleted.
-        Some(IDLE) if !is_stopped && !has_lasted(STEP_SECONDS_MAX) => IDLE,
-        _ if nodes.want || !nodes.are_reporting => awake,
-        Some(DRAINING) if nodes.are_idle && nodes.are_closed => IDLE,
-        Some(DRAINING) if !has_lasted(STEP_SECONDS_MAX) => DRAINING,
-        Some(ACTIVE) if nodes.are_idle && is_rolled_out && has_lasted(idle_seconds) => DRAINING,
-        _ => awake,
+    let mut choose = |nodes: &Nodes| {
+        let awake = if nodes.are_reporting { ACTIVE } else { NODE_SILENT };
+        match stored {
+            // A change is rolled out at once, so that its author learns whether it works.
+            _ if is_changed || nodes.has_older_agent => awake,
+            Some(IDLE) if is_stopped && !nodes.want => IDLE,
+            // Opening the Services now would send requests to pods that are about to be deleted.
+            Some(IDLE) if !is_stopped && !has_lasted(STEP_SECONDS_MAX) => IDLE,
+            _ if nodes.want || !nodes.are_reporting => awake,
+            Some(DRAINING) if nodes.are_idle && nodes.are_closed => IDLE,
+            Some(DRAINING) if !has_lasted(STEP_SECONDS_MAX) => DRAINING,
+            Some(ACTIVE) if nodes.are_idle && is_rolled_out && has_lasted(idle_seconds) => DRAINING,
+            _ => awake,
+        }
     };
+    let mut state = choose(&Nodes::read(&services, view));
+    // The index may lack a new node that serves a request, so all nodes are read before the pods are deleted.
+    if stored == Some(DRAINING) && state == IDLE {
+        state = choose(&Nodes::scan(&services, view));
+    }
     // The Secrets are not read when a request is waiting, or while the pods are being deleted.
     let depends_on_release = match stored {
         Some(RELEASING) => true,
@@ -272,52 +275,5 @@ fn obstacle(spec: &Value, services: &[Arc<Object>]) -> Option<State> {
         Some(NO_SERVICE)
     } else {
         services.iter().any(is_unsupported).then_some(UNSUPPORTED_SERVICE)
-    }
-}
-
-/// What the nodes report about the current slices of some Services.
-struct Nodes {
-    are_reporting: bool,
-    /// A ready node would refuse requests instead of holding them.
-    has_older_agent: bool,
-    are_idle: bool,
-    are_closed: bool,
-    want: bool,
-}
-
-impl Nodes {
-    fn read(services: &[Arc<Object>], view: &dyn Snapshot) -> Self {
-        let newest = Vec::from_iter(services.iter().filter_map(|service| {
-            let term = IndexTerm::Service(service.name.clone());
-            (view
-                .by_term(&ENDPOINT_SLICES, Some(&service.namespace), &term)
-                .into_iter())
-            .filter(|slice| slice.labels.get(MANAGED_BY).is_some_and(|manager| manager == MANAGER))
-            .max_by_key(|slice| slice.resource_version)
-        }));
-        let mut marks = newest.iter().map(|slice| Mark::parse(slice.labels.get(AFTER)?));
-        let all = view.list(&NODES, None);
-        let mut nodes = Self {
-            are_reporting: !all.is_empty(),
-            has_older_agent: false,
-            are_idle: newest.len() == services.len(),
-            are_closed: marks.all(|mark| mark.is_some_and(|mark| mark.is_closed)),
-            want: false,
-        };
-        for node in all {
-            let is_ready = NodeFacts::of(&node).is_ready;
-            let lease = view.get(&LEASES, LEASE_NAMESPACE, &node.name);
-            if let Some(Some(report)) = lease.as_deref().map(report).as_deref() {
-                nodes.are_reporting &= is_ready;
-                nodes.are_idle &= newest.iter().all(|slice| report.idle.contains(&slice.resource_version));
-                nodes.want |= newest
-                    .iter()
-                    .any(|slice| report.wanted.contains(&slice.resource_version));
-            } else {
-                nodes.are_reporting = false;
-                nodes.has_older_agent |= is_ready && lease.is_some();
-            }
-        }
-        nodes
     }
 }

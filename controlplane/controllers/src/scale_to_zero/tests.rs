@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::json;
 use trierarch_api::json::items;
-use trierarch_api::scale_to_zero::{Slices, Usage, WRITES_REPLICAS};
+use trierarch_api::scale_to_zero::{REPORT, Report, Slices, Usage, WRITES_REPLICAS};
 
 use super::*;
 use crate::deployment::DeploymentController;
@@ -338,4 +338,24 @@ fn written_replicas_are_restored_unless_the_user_has_chosen_others() {
         assert_eq!(awake.value()["spec"]["replicas"], pods);
         assert!(replicas::saved(&awake).is_none());
     }
+}
+
+#[test]
+fn pods_are_not_deleted_because_the_index_lacks_a_node() {
+    let mut simulation = Simulation::new();
+    assert!(simulation.reaches(DRAINING, 1, &[]));
+    (0..3).flat_map(|_| 1..STEPS).for_each(|step| simulation.step(step));
+    let cluster = &simulation.controllers[0].cluster;
+    let (deployment, index) = (
+        cluster.list(&DEPLOYMENTS).remove(0),
+        index::Index::build(&cluster.view()),
+    );
+    let state = || {
+        let view = cluster.view();
+        let view = crate::cached_snapshot::CachedSnapshot::new(&view).with_index(&index);
+        next(&deployment, false, &view, cluster.now()).unwrap().0
+    };
+    assert_eq!(state(), IDLE);
+    cluster.add(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "new"}}));
+    assert_eq!(state(), NODE_SILENT);
 }

@@ -347,7 +347,8 @@ mod tests {
                 &node,
                 json!({"status": {"conditions": [{"type": "Ready", "status": ready}]}}),
             );
-            world.wait(1);
+            // The wait is 10 s and a few milliseconds for each node.
+            world.wait(2);
             assert_eq!(world.object(&pod).deletion_timestamp.is_some(), is_evicted);
         }
     }

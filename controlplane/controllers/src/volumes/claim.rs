@@ -15,7 +15,7 @@ use trierarch_api::volumes::{
 use trierarch_api::{Object, Snapshot, placement};
 
 use super::restored::Grant;
-use super::{built_in, choice, kept, recycle};
+use super::{binding, built_in, choice, kept, recycle};
 use crate::action::{Action, Plan, Report, StatusWrite, reference};
 use crate::conditions;
 use crate::pod_facts::node;
@@ -197,8 +197,7 @@ fn plan_unbound(claim: &Object, view: &dyn Snapshot) -> Plan {
             size(&spec["capacity"]),
         )
     };
-    let mut reachable: Vec<_> = view
-        .list(&VOLUMES, None)
+    let mut reachable: Vec<_> = binding::candidates(claim, !waits_for_consumer, view)
         .into_iter()
         .filter(|volume| is_candidate(&volume.value()) && recycle::pod(volume, view).is_none())
         .collect();

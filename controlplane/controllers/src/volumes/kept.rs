@@ -11,6 +11,7 @@ use trierarch_api::volumes::{DATA_REMOVED, VOLUME_PROTECTION, VOLUMES, built_in_
 use trierarch_api::{Object, Snapshot};
 
 use crate::action::{Action, Plan, Report, reference};
+use crate::index::{self, Tag};
 
 /// Turns a kept volume whose `claimRef` an administrator has cleared into an ordinary one, so that it keeps its policy.
 pub(super) fn plan_available(volume: &Object) -> Option<Plan> {
@@ -130,8 +131,7 @@ pub(super) fn with_notice(mut plan: Plan, claim: &Object, view: &dyn Snapshot) -
 
 fn notice(claim: &Object, view: &dyn Snapshot) -> Option<Report> {
     let value = claim.value();
-    let volume = view
-        .list(&VOLUMES, None)
+    let volume = index::tagged(view, &VOLUMES, Tag::ClaimName(&claim.namespace, &claim.name))
         .into_iter()
         .filter(|volume| kept::refusal(view, &volume.value(), &value).is_none())
         .max_by_key(|volume| volume.creation_timestamp)?;

@@ -5,6 +5,7 @@
 //! competing claims succeeds.
 
 mod attributes_class;
+mod binding;
 mod built_in;
 mod choice;
 mod claim;
@@ -21,6 +22,7 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::volumes::{ATTRIBUTES_CLASSES, CLAIMS, CLASSES, VOLUMES, claim_name, claim_names};
 use trierarch_api::{Object, ObjectKey, Snapshot};
 
+pub(crate) use self::binding::Binding;
 pub(crate) use self::claim::pods_using_claim;
 use crate::action::Plan;
 use crate::pod_facts::is_active;
@@ -75,12 +77,7 @@ impl Controller for Volumes {
                         .map(|owner| ObjectKey::new(PODS, &claim.namespace, &owner.name)),
                 );
                 // The claim may have been deleted between the two writes of its binding.
-                keys.extend(
-                    view.list(&VOLUMES, None)
-                        .iter()
-                        .filter(|volume| volume.value()["spec"]["claimRef"]["uid"] == claim.uid.0)
-                        .map(|volume| volume.key()),
-                );
+                keys.extend(binding::volumes_of_claim(&claim.uid.0, view));
             }
         }
         for pod in keys::versions(change, &PODS).filter(|pod| pod.namespace == recycle::NAMESPACE) {
@@ -103,25 +100,15 @@ impl Controller for Volumes {
             may_help_unbound_claims |= reference.is_null();
             // The volume from which a kept volume takes over waits for it, and has the same claim.
             if trierarch_api::kept::is_kept(&volume.value()) {
-                keys.extend(
-                    view.list(&VOLUMES, None)
-                        .iter()
-                        .filter(|other| other.value()["spec"]["claimRef"]["uid"] == reference["uid"])
-                        .map(|other| other.key()),
-                );
+                keys.extend(binding::volumes_of_claim(at(reference, "/uid"), view));
             }
         }
         if may_help_unbound_claims {
-            keys.extend(
-                view.list(&CLAIMS, None)
-                    .iter()
-                    .filter(|claim| claim.value()["status"]["phase"] != "Bound")
-                    .map(|claim| claim.key()),
-            );
+            keys.extend(binding::unbound(&CLAIMS, view));
         }
         // A released volume may wait for a node to remove its data.
         if change.resource == NODES && change.new.is_none() {
-            keys.extend(keys::all(view, &VOLUMES, None));
+            keys.extend(binding::unbound(&VOLUMES, view));
         }
     }
 

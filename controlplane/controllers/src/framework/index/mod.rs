@@ -5,19 +5,36 @@
 //! lookup returns candidates from the snapshot, which the caller must filter, and lists all objects if the snapshot has
 //! no index attached.
 
+#[cfg(test)]
+mod tests;
+
 use std::collections::{BTreeSet, HashMap};
 use std::hash::BuildHasher as _;
 use std::sync::Arc;
 
 use trierarch_api::node_ports::PortRequest;
+use trierarch_api::scale_to_zero::AFTER;
 use trierarch_api::snapshot::Change;
+use trierarch_api::volumes::{ATTACHMENTS, CLAIMS, VOLUMES};
 use trierarch_api::{GroupResource, IndexTerm, LabelSelector, Object, Snapshot};
 
-use crate::resources::{DEPLOYMENTS, NODES, PODS, REPLICA_SETS, SERVICES};
+use crate::node_totals::NodeTotals;
+use crate::resources::{DEPLOYMENTS, ENDPOINT_SLICES, NODES, PODS, REPLICA_SETS, SERVICES};
 use crate::runner::isolate;
-use crate::{endpoint_slice, scale_to_zero, service_pods};
+use crate::volumes::Binding;
+use crate::{attachments, endpoint_slice, scale_to_zero, service_pods};
 
-const RESOURCES: [GroupResource; 5] = [PODS, REPLICA_SETS, DEPLOYMENTS, SERVICES, NODES];
+pub(super) const RESOURCES: [GroupResource; 9] = [
+    PODS,
+    REPLICA_SETS,
+    DEPLOYMENTS,
+    SERVICES,
+    NODES,
+    ENDPOINT_SLICES,
+    CLAIMS,
+    VOLUMES,
+    ATTACHMENTS,
+];
 /// With more candidates than this, a scan is likely to be faster than a lookup of each.
 const LOOKUPS_MAX: usize = 1000;
 
@@ -31,11 +48,27 @@ pub(crate) enum Tag<'a> {
     /// Pods and ReplicaSets in this namespace that have no controller.
     Orphan(&'a str),
     FinishedPod,
-    /// Deployments that scale to zero, in one namespace or in any.
+    /// Deployments that scale to zero, in one namespace or in any, and the EndpointSlices that are marked for them.
     ScalesToZero(Option<&'a str>),
     /// Services that publish the nodes' addresses, or whose topology hints depend on the nodes.
     DependsOnNodes,
     Node,
+    /// Nodes with this label. The fields are the key and the value.
+    NodeLabel(&'a str, &'a str),
+    /// Claims and volumes whose phase is not `Bound`.
+    Unbound,
+    /// Volumes of this StorageClass that have no `claimRef`.
+    Free(&'a str),
+    /// Volumes whose `claimRef` has this namespace and name.
+    ClaimName(&'a str, &'a str),
+    /// Volumes whose `claimRef` has this UID.
+    ClaimUid(&'a str),
+    /// Volumes with this [disk name](attachments::disk_name).
+    Disk(&'a str),
+    /// VolumeAttachments of the volume with this name.
+    Attaches(&'a str),
+    /// VolumeAttachments to the node with this name.
+    AttachedTo(&'a str),
 }
 
 #[derive(Default)]
@@ -46,6 +79,9 @@ pub(crate) struct Index {
     applied: u64,
     /// `NAMESPACE/NAME` of the objects, by the hash of their resource and a tag.
     names: HashMap<u64, BTreeSet<Arc<str>>>,
+    node_totals: NodeTotals,
+    /// Whether an object could not be read when the index was built. Lookups then scan, which reports the failed read.
+    is_incomplete: bool,
 }
 
 impl Index {
@@ -59,12 +95,18 @@ impl Index {
                 index.update(resource, None, Some(&object));
             }
         }
+        index.node_totals = NodeTotals::read(view);
+        index.is_incomplete = view.has_failed_read();
         index
     }
 
     pub(crate) fn apply(&mut self, change: &Change) {
         self.applied = change.revision;
-        if change.revision > self.built_at && RESOURCES.contains(&change.resource) {
+        if change.revision <= self.built_at {
+            return;
+        }
+        self.node_totals.apply(change);
+        if RESOURCES.contains(&change.resource) {
             self.update(&change.resource, change.old.as_deref(), change.new.as_deref());
         }
     }
@@ -94,38 +136,59 @@ impl Index {
         }
     }
 
-    fn tags(&self, resource: &GroupResource, object: &Object) -> Vec<u64> {
+    /// Returns the hashes of an object's tags. Whatever this parses must be kept with the object, so that a
+    /// [follower](crate::standby) can do that work in advance.
+    pub(super) fn tags(&self, resource: &GroupResource, object: &Object) -> Vec<u64> {
         let (namespace, mut tags) = (object.namespace.as_str(), Vec::new());
-        let selector = (*resource == SERVICES).then(|| service_pods::cached_selector(object));
-        if let Some(selector) = &selector {
-            // The longest value is the most likely to be specific to the Service.
-            let label = selector
-                .0
-                .iter()
-                .flat_map(exact_labels)
-                .max_by_key(|(_, value)| value.len());
-            tags.extend(label.map(|(key, value)| Tag::Selects(namespace, key, value)));
-            let depends = PortRequest::of(object).is_active || endpoint_slice::has_automatic_hints(object);
-            tags.extend(depends.then_some(Tag::DependsOnNodes));
-        } else if *resource == DEPLOYMENTS {
-            if scale_to_zero::participates(object) {
-                tags.extend([None, Some(namespace)].map(Tag::ScalesToZero));
+        let mut add = |tag: Tag<'_>| tags.push(self.hash(resource, tag));
+        if *resource == PODS || *resource == REPLICA_SETS {
+            if object.controller().is_none() {
+                add(Tag::Orphan(namespace));
             }
+            if object.pod().is_finished() {
+                add(Tag::FinishedPod);
+            }
+            for (key, value) in object.labels.iter().filter(|_| *resource == PODS) {
+                add(Tag::Label(namespace, key, value));
+            }
+        } else if *resource == SERVICES {
+            let selector = service_pods::cached_selector(object);
+            // The longest value is the most likely to be specific to the Service.
+            let labels = selector.0.iter().flat_map(exact_labels);
+            if let Some((key, value)) = labels.max_by_key(|(_, value)| value.len()) {
+                add(Tag::Selects(namespace, key, value));
+            }
+            if PortRequest::of(object).is_active || endpoint_slice::has_automatic_hints(object) {
+                add(Tag::DependsOnNodes);
+            }
+        } else if (*resource == DEPLOYMENTS && scale_to_zero::participates(object))
+            || (*resource == ENDPOINT_SLICES && object.labels.contains_key(AFTER))
+        {
+            add(Tag::ScalesToZero(None));
+            add(Tag::ScalesToZero(Some(namespace)));
         } else if *resource == NODES {
-            tags.push(Tag::Node);
-        } else if object.controller().is_none() {
-            tags.push(Tag::Orphan(namespace));
+            add(Tag::Node);
+            for (key, value) in &object.labels {
+                add(Tag::NodeLabel(key, value));
+            }
+        } else if *resource == CLAIMS && !Binding::of(object).is_bound {
+            add(Tag::Unbound);
+        } else if *resource == VOLUMES {
+            Binding::of(object).volume_tags().for_each(&mut add);
+            if let Some(disk) = attachments::disk_name(object) {
+                add(Tag::Disk(&disk));
+            }
+        } else if *resource == ATTACHMENTS {
+            let target = attachments::Target::of(object);
+            add(Tag::Attaches(&target.volume));
+            add(Tag::AttachedTo(&target.node));
         }
-        if *resource == PODS {
-            tags.extend(
-                object
-                    .labels
-                    .iter()
-                    .map(|(key, value)| Tag::Label(namespace, key, value)),
-            );
-            tags.extend(object.pod().is_finished().then_some(Tag::FinishedPod));
-        }
-        tags.into_iter().map(|tag| self.hash(resource, tag)).collect()
+        tags
+    }
+
+    /// Checks whether the index has seen the last change of an object, and so every earlier change of any object.
+    fn has_seen(&self, object: &Object) -> bool {
+        object.resource_version <= self.built_at.max(self.applied)
     }
 
     fn hash(&self, resource: &GroupResource, tag: Tag<'_>) -> u64 {
@@ -138,16 +201,18 @@ fn exact_labels(selector: &LabelSelector) -> impl Iterator<Item = (&str, &str)> 
     keys.filter_map(|key| Some((key, selector.exact(key)?)))
 }
 
+fn attached(view: &dyn Snapshot) -> Option<&Index> {
+    view.attached_index()?.downcast_ref()
+}
+
 fn names<'a>(view: &'a dyn Snapshot, resource: &GroupResource, tag: Tag<'_>) -> Option<&'a BTreeSet<Arc<str>>> {
     static NONE: BTreeSet<Arc<str>> = BTreeSet::new();
-    let index: &Index = view
-        .attached_index()
-        .filter(|_| RESOURCES.contains(resource))?
-        .downcast_ref()?;
+    let index = attached(view).filter(|_| RESOURCES.contains(resource))?;
     Some(index.names.get(&index.hash(resource, tag)).unwrap_or(&NONE))
 }
 
 fn lookup(view: &dyn Snapshot, resource: &GroupResource, tag: Tag<'_>) -> Option<Vec<Arc<Object>>> {
+    attached(view).filter(|index| !index.is_incomplete)?;
     let names = names(view, resource, tag).filter(|names| names.len() <= LOOKUPS_MAX)?;
     let keys = names.iter().filter_map(|name| name.split_once('/'));
     Some(
@@ -166,9 +231,39 @@ pub(crate) fn tagged(view: &dyn Snapshot, resource: &GroupResource, tag: Tag<'_>
     let namespace = match tag {
         Tag::Label(namespace, ..) | Tag::Selects(namespace, ..) | Tag::Orphan(namespace) => Some(namespace),
         Tag::ScalesToZero(namespace) => namespace,
-        Tag::FinishedPod | Tag::DependsOnNodes | Tag::Node => None,
+        _ => None,
     };
     lookup(view, resource, tag).unwrap_or_else(|| view.list(resource, namespace))
+}
+
+/// Returns the objects of a cluster-scoped resource that may have one of `tags`, and those named in `also`, in key
+/// order.
+pub(crate) fn tagged_any<'a>(
+    view: &dyn Snapshot,
+    resource: &GroupResource,
+    tags: &[Tag<'_>],
+    also: impl IntoIterator<Item = &'a str>,
+) -> Vec<Arc<Object>> {
+    let lists: Option<Vec<_>> = tags.iter().map(|tag| lookup(view, resource, *tag)).collect();
+    let Some(mut found) = lists.map(|lists| lists.concat()) else {
+        return view.list(resource, None);
+    };
+    found.extend(also.into_iter().filter_map(|name| view.get(resource, "", name)));
+    found.sort_by(|left, right| left.name.cmp(&right.name));
+    found.dedup_by(|left, right| left.name == right.name);
+    found
+}
+
+/// Checks whether lookups find everything that was written before the last change of `object`.
+pub(crate) fn has_seen(view: &dyn Snapshot, object: &Object) -> bool {
+    attached(view).is_some_and(|index| index.has_seen(object))
+}
+
+/// Returns the totals over all nodes, or `None` if the caller must read the nodes itself.
+pub(crate) fn node_totals(view: &dyn Snapshot) -> Option<&NodeTotals> {
+    attached(view)
+        .filter(|index| !index.is_incomplete)
+        .map(|index| &index.node_totals)
 }
 
 /// Returns the pods that may match a selector, in key order.
@@ -197,80 +292,12 @@ pub(crate) fn claimable(view: &dyn Snapshot, resource: &GroupResource, owner: &O
         return view.list(resource, Some(&owner.namespace));
     };
     let owned = view.by_term(resource, Some(&owner.namespace), &IndexTerm::Owner(owner.uid.clone()));
-    let index = view.attached_index().and_then(|index| index.downcast_ref::<Index>());
     // An owner that was recreated has its predecessor's key, so it can be reconciled before the orphans are indexed.
-    if owned.is_empty() && index.is_some_and(|index| owner.resource_version > index.built_at.max(index.applied)) {
+    if owned.is_empty() && !has_seen(view, owner) {
         return view.list(resource, Some(&owner.namespace));
     }
     found.extend(owned);
     found.sort_by(|left, right| left.name.cmp(&right.name));
     found.dedup_by(|left, right| left.name == right.name);
     found
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-    use crate::cached_snapshot::CachedSnapshot;
-    use crate::fake::FakeCluster;
-
-    #[test]
-    fn an_owner_that_is_newer_than_the_index_finds_its_orphans() {
-        let cluster = FakeCluster::new();
-        let index = Index::build(&cluster.view());
-        let [orphan, owner] = ["orphan", "owner"].map(|name| {
-            cluster.add(json!({"apiVersion": "v1", "kind": "Pod",
-                "metadata": {"name": name, "namespace": "n"},
-                "spec": {"containers": [{"name": "c", "image": "i"}]}}))
-        });
-        let view = cluster.view();
-        let found = claimable(&CachedSnapshot::new(&view).with_index(&index), &PODS, &owner);
-        assert!(found.iter().any(|pod| pod.uid == orphan.uid));
-    }
-
-    #[test]
-    fn lookups_follow_changes_and_nothing_remains() {
-        let cluster = FakeCluster::new();
-        let [first, second] = ["a", "b"].map(|name| {
-            cluster.add(json!({"apiVersion": "v1", "kind": "Pod",
-                "metadata": {"name": name, "namespace": "n", "labels": {"app": name, "tier": "web"}},
-                "spec": {"containers": [{"name": "c", "image": "i"}]}}))
-        });
-        let mut index = Index::build(&cluster.view());
-        let matching = |index: &Index, selector| {
-            let view = cluster.view();
-            pods_matching(
-                &CachedSnapshot::new(&view).with_index(index),
-                "n",
-                &LabelSelector::parse(selector).unwrap(),
-            )
-            .len()
-        };
-        assert_eq!(
-            ["app=a,tier=web", "tier=web", "app=c", "app!=c"].map(|one| matching(&index, one)),
-            [1, 2, 0, 2]
-        );
-
-        let change = |revision, old: &Arc<Object>, new| Change {
-            resource: PODS,
-            revision,
-            old: Some(Arc::clone(old)),
-            new,
-        };
-        index.apply(&change(first.resource_version, &first, None));
-        assert_eq!(matching(&index, "app=a"), 1, "the snapshot is newer than that change");
-        let relabelled = cluster.change(&second.key(), |pod| pod["metadata"]["labels"]["app"] = json!("a"));
-        index.apply(&change(
-            relabelled.resource_version,
-            &second,
-            Some(Arc::clone(&relabelled)),
-        ));
-        assert_eq!(["app=a", "app=b"].map(|one| matching(&index, one)), [2, 0]);
-        for pod in [first, relabelled] {
-            index.apply(&change(u64::MAX, &pod, None));
-        }
-        assert!(index.names.is_empty());
-    }
 }
