@@ -35,5 +35,6 @@ pub mod replication;
 pub mod rotation;
 pub mod short_periods;
 pub mod signer;
+mod standby;
 mod token_secrets;
 mod volume_data;
