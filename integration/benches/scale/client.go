@@ -35,6 +35,14 @@ func newClient(ctx context.Context, identity tls.Certificate) *client {
 	return c
 }
 
+// withCancel returns a client that shares this client's connection, and a function that stops it.
+func (c *client) withCancel() (*client, context.CancelFunc) {
+	ctx, cancel := context.WithCancel(c.ctx)
+	child := &client{ctx: ctx, transport: c.transport}
+	child.server.Store(c.server.Load())
+	return child, cancel
+}
+
 func (c *client) send(method, path, body string) *http.Response {
 	server := c.server.Load()
 	request := must(http.NewRequestWithContext(c.ctx, method, *server+path, strings.NewReader(body)))
@@ -89,7 +97,11 @@ func (c *client) write(method, path, body string) (int, []byte) {
 // follow watches a collection until the client stops. The path must end with "?" or "&". If the watch cannot resume,
 // it starts again with an event for each existing object.
 func (c *client) follow(path string, handle func(kind string, object []byte)) {
-	version := ""
+	c.followFrom(path, "", handle)
+}
+
+// followFrom is like follow, but starts after a resource version.
+func (c *client) followFrom(path, version string, handle func(kind string, object []byte)) {
 	for delay := 50 * time.Millisecond; c.ctx.Err() == nil; delay = min(2*delay, 2*time.Second) {
 		query := "watch=1&allowWatchBookmarks=true&resourceVersion=" + version
 		if version == "" {

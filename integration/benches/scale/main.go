@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
-	"os/exec"
 	"runtime"
 	"runtime/debug"
 	"sync"
@@ -25,6 +24,7 @@ var (
 	watchers   = flag.Int("watchers", 10, "nodes that always watch Services, EndpointSlices and Nodes")
 	extra      = flag.Int("extra-watchers", 200, "further such nodes, during a second phase of churn")
 	isAlone    = flag.Bool("one-master", false, "stop before the phases with three masters")
+	isMixed    = flag.Bool("mixed", true, "add policies, Jobs, claims, affinity and unschedulable pods (Trierarch only)")
 	period     = flag.Duration("period", 30*time.Second, "length of the idle phase and of each phase of churn")
 	limit      = flag.Duration("limit", 20*time.Minute, "time after which the run stops")
 	memoryMax  = flag.Float64("memory", 14000, "MiB of the control plane's memory at which the run stops")
@@ -65,6 +65,9 @@ func main() {
 	phase("rollout", rollOut)
 	phase(fmt.Sprintf("lose %d nodes", *size/10), loseNodes)
 	phase("start a DaemonSet", startDaemonSet)
+	if *isMixed && !isKubernetes() {
+		runMixedPhases()
+	}
 	if *isAlone {
 		exit(0)
 	}
@@ -76,16 +79,7 @@ func main() {
 	phase("add two masters", addMasters)
 	phase("rollout with three masters", rollOut)
 	note("elections caused by load: %.0f", metric("trierarch_raft_term")-term)
-	term = metric("trierarch_raft_term")
-	if metric("trierarch_raft_is_leader") != 1 {
-		note("stopped, because m1 is no longer the leader")
-		exit(1)
-	}
-	leader, _ := processes.LoadAndDelete("m1")
-	leader.(*exec.Cmd).Process.Kill()
-	phase("kill the leader", awaitControllers)
-	phase("churn after the leader change", churn)
-	note("terms since the kill: %.0f", metric("trierarch_raft_term")-term)
+	killLeader()
 	exit(0)
 }
 
@@ -173,11 +167,15 @@ func churnWithWatchers() {
 		for _, n := range added {
 			n.watchCluster(ctx)
 		}
-		for before := int64(-1 << 30); watchedBytes.Load()-before > 1<<20; time.Sleep(time.Second) {
-			before = watchedBytes.Load()
-		}
+		awaitQuietWatchers()
 	})
 	phase("churn with these watchers", churn)
+}
+
+func awaitQuietWatchers() {
+	for before := int64(-1 << 30); watchedBytes.Load()-before > 1<<20; time.Sleep(time.Second) {
+		before = watchedBytes.Load()
+	}
 }
 
 func listPods() {

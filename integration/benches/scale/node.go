@@ -72,6 +72,17 @@ func (n *node) watchCluster(ctx context.Context) {
 	}
 }
 
+// watchPolicies opens the watches of an agent whose pods admit the pods of one Deployment, and discards the events.
+func (n *node) watchPolicies(namespace, peer string) {
+	for _, path := range []string{
+		"/apis/networking.k8s.io/v1/networkpolicies?outline=true&",
+		"/api/v1/namespaces?outline=true&",
+		"/api/v1/namespaces/" + namespace + "/pods?outline=true&labelSelector=app%3D" + peer + "&",
+	} {
+		go n.follow(path, func(_ string, event []byte) { watchedBytes.Add(int64(len(event))) })
+	}
+}
+
 func (n *node) acceptPings(listener net.Listener) {
 	for {
 		connection, err := listener.Accept()
@@ -153,7 +164,7 @@ func (n *node) runPods() {
 			return
 		}
 		p, weight := pods[path], int64(1)
-		if namespace == "default" || namespace == "kube-system" {
+		if !isLoad(namespace) {
 			weight = 0 // Only the pods of the load's Deployments are counted.
 		}
 		if p == nil {
@@ -164,10 +175,14 @@ func (n *node) runPods() {
 			if !isKubernetes() {
 				uid = field(object[bytes.Index(object, []byte("resourceVersion")):], "uid")
 			}
+			exits := has(object, `"restartPolicy":"Never"`)
 			go func() {
 				n.call("token", "POST", "/api/v1/namespaces/"+namespace+"/serviceaccounts/default/token",
 					tokenRequest(name, uid))
 				n.write("PATCH", path+"/status", runningStatus(n.address, podAddresses.Add(1)))
+				if exits {
+					n.write("PATCH", path+"/status", `{"status":{"phase":"Succeeded"}}`)
+				}
 				startedPods.Add(weight)
 				n.running.Add(weight)
 				close(p.started)

@@ -4,6 +4,7 @@ package main
 
 import (
 	"fmt"
+	"strings"
 	"time"
 )
 
@@ -54,6 +55,53 @@ func runningStatus(host string, serial int64) string {
 const podSpec = `{"containers":[{"name":"app","image":"example.test/app:1",
 "resources":{"requests":{"cpu":"10m","memory":"10M"}}}]}`
 
+const oversizedPodSpec = `{"containers":[{"name":"app","image":"example.test/app:1",
+"resources":{"requests":{"cpu":"100"}}}]}`
+
+// podSpecWith adds members to podSpec. Each must be followed by a comma.
+func podSpecWith(members string) string { return "{" + members + podSpec[1:] }
+
+func podObject(name, members string) string {
+	return fmt.Sprintf(`{"metadata":{"name":%q},"spec":%s}`, name, podSpecWith(members))
+}
+
+// placementRules returns three alternatives for podSpecWith: one pod of the Deployment per node, spreading over the
+// zones, and affinity that selects namespaces by label and has no exact pod label.
+func placementRules(app string) [3]string {
+	const required = `{"requiredDuringSchedulingIgnoredDuringExecution":[{`
+	own := fmt.Sprintf(`"labelSelector":{"matchLabels":{"app":%q}}`, app)
+	return [3]string{
+		`"affinity":{"podAntiAffinity":` + required + own + `,"topologyKey":"kubernetes.io/hostname"}]}},`,
+		`"topologySpreadConstraints":[{` + own + `,"topologyKey":"topology.kubernetes.io/zone","maxSkew":1,
+"whenUnsatisfiable":"DoNotSchedule"}],`,
+		`"affinity":{"podAffinity":` + required + `"topologyKey":"topology.kubernetes.io/zone",
+"labelSelector":{"matchExpressions":[{"key":"app","operator":"In","values":["of250-0","of250-1"]}]},
+"namespaceSelector":{"matchLabels":{"kubernetes.io/metadata.name":"load-0"}}}]}},`,
+	}
+}
+
+func jobObject(name string) string {
+	return fmt.Sprintf(`{"apiVersion":"batch/v1","kind":"Job","metadata":{"name":%q},
+"spec":{"completions":5,"parallelism":5,"template":{"spec":%s}}}`, name, podSpecWith(`"restartPolicy":"Never",`))
+}
+
+func volumeObject(name string) string {
+	return fmt.Sprintf(`{"apiVersion":"v1","kind":"PersistentVolume","metadata":{"name":%[1]q},"spec":{
+"storageClassName":"static","accessModes":["ReadWriteOnce"],"capacity":{"storage":"1Gi"},
+"csi":{"driver":"example.test","volumeHandle":%[1]q}}}`, name)
+}
+
+func claimObject(name string) string {
+	return fmt.Sprintf(`{"apiVersion":"v1","kind":"PersistentVolumeClaim","metadata":{"name":%q},"spec":{
+"storageClassName":"static","accessModes":["ReadWriteOnce"],"resources":{"requests":{"storage":"1Gi"}}}}`, name)
+}
+
+func policyObject(app, peer string) string {
+	return fmt.Sprintf(`{"apiVersion":"networking.k8s.io/v1","kind":"NetworkPolicy","metadata":{"name":%[1]q},"spec":{
+"podSelector":{"matchLabels":{"app":%[1]q}},"ingress":[{"from":[{"podSelector":{"matchLabels":{"app":%[2]q}}}]}]}}`,
+		app, peer)
+}
+
 const daemonSetObject = `{"apiVersion":"apps/v1","kind":"DaemonSet","metadata":{"name":"daemon"},
 "spec":{"selector":{"matchLabels":{"app":"daemon"}},"template":{"metadata":{"labels":{"app":"daemon"}},
 "spec":` + podSpec + `}}}`
@@ -63,6 +111,9 @@ type deployment struct {
 	replicas        int
 	isServed        bool
 }
+
+// isLoad reports whether a namespace has the Deployments whose pods and endpoints are counted.
+func isLoad(namespace string) bool { return strings.HasPrefix(namespace, "load-") }
 
 // deploymentsOf returns the 3,000 pods that Kubernetes' load test puts into one namespace for every 100 nodes.
 func deploymentsOf(namespace string) (all []deployment) {
@@ -87,8 +138,12 @@ func (d deployment) create() {
 		admin.write("POST", "/api/v1/namespaces/"+d.namespace+"/services", fmt.Sprintf(`{"apiVersion":"v1",
 "kind":"Service","metadata":{"name":%[1]q},"spec":{"selector":{"app":%[1]q},"ports":[{"port":80}]}}`, d.name))
 	}
-	admin.write("POST", d.collection(), fmt.Sprintf(`{"apiVersion":"apps/v1","kind":"Deployment",
+	admin.write("POST", d.collection(), deploymentObject(d.name, d.replicas, d.isServed, podSpec))
+}
+
+func deploymentObject(name string, replicas int, isServed bool, spec string) string {
+	return fmt.Sprintf(`{"apiVersion":"apps/v1","kind":"Deployment",
 "metadata":{"name":%[1]q},"spec":{"replicas":%[2]d,"selector":{"matchLabels":{"app":%[1]q}},
 "template":{"metadata":{"labels":{"app":%[1]q,"served":"%[3]t"}},"spec":%[4]s}}}`,
-		d.name, d.replicas, d.isServed, podSpec))
+		name, replicas, isServed, spec)
 }

@@ -48,7 +48,13 @@ func observeEndpoints() {
 			if kind == "DELETED" {
 				count = 0
 			}
-			ready(field(metadata, "namespace")+"/"+field(metadata, `"name`), count)
+			if namespace := field(metadata, "namespace"); isLoad(namespace) {
+				ready(namespace+"/"+field(metadata, `"name`), count)
+			} else if count > 0 {
+				if signal, found := readySignals.LoadAndDelete(field(metadata, "kubernetes.io/service-name")); found {
+					close(signal.(chan struct{}))
+				}
+			}
 			if has(object, `"terminating":true`) {
 				version := field(metadata, "resourceVersion")
 				drainRevision.Store(&version)
