@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http_body_util::{Either, Full};
-use hyper::body::{Body, Frame, Incoming, SizeHint};
+use hyper::body::{Body, Frame, SizeHint};
 use tokio::time::Sleep;
 
-use crate::backend::Lease;
+use crate::backend::{Download, Lease};
 use crate::client::InFlight;
 use crate::failure::{BoxError, Failure};
 use crate::filters::Admitted;
@@ -18,7 +18,7 @@ use crate::shares::Share;
 use crate::telemetry::Record;
 
 /// A backend's body or the proxy's own.
-pub(crate) type Content = Either<Incoming, Full<Bytes>>;
+pub(crate) type Content = Either<Download, Full<Bytes>>;
 
 /// The resources of one request and its response.
 pub(crate) struct Exchange {

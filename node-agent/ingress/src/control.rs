@@ -23,6 +23,7 @@ use crate::listen::{self, Kind, Limits};
 use crate::live_objects::{self, COUNTS_SOCKET, METRICS_SOCKET};
 use crate::table::{Binding, KeyPair, Table};
 use crate::telemetry::{LOG_DIRECTORY, LogFile};
+use crate::workers::{self, Workers};
 use crate::{accept, sandbox};
 
 /// How long the access log may take to write its last lines.
@@ -66,8 +67,9 @@ pub fn run(directory: &Path, ready: fn()) -> io::Result<()> {
     let log_directory = std::fs::File::open(Path::new("..").join(LOG_DIRECTORY)).map(Arc::new);
     std::env::set_current_dir("/")?;
     sandbox::enter().map_err(|error| io::Error::other(format!("cannot drop the proxy's privileges: {error}")))?;
-    tokio::runtime::Runtime::new()?.block_on(async {
-        let (control, mut server) = (register(control)?, Server::new()?);
+    let (workers, runtimes) = Workers::start(workers::cores())?;
+    runtimes[0].block_on(async {
+        let (control, mut server) = (register(control)?, Server::with_workers(workers)?);
         let proxy = Arc::clone(&server.proxy);
         tokio::spawn(live_objects::serve(
             register(counts?)?,
@@ -147,11 +149,16 @@ pub(crate) struct Server {
 }
 
 impl Server {
+    #[cfg(test)]
     pub(crate) fn new() -> io::Result<Self> {
+        Self::with_workers(Workers::default())
+    }
+
+    pub(crate) fn with_workers(workers: Workers) -> io::Result<Self> {
         let certificates = Arc::<Certificates>::default();
         let (given, sockets, listeners, stop) = Default::default();
         Ok(Self {
-            proxy: Arc::new(Proxy::new()),
+            proxy: Arc::new(Proxy::new(workers)),
             tls: listen::Tls::new(&certificates)?,
             certificates,
             cached_certificates: given,

@@ -13,9 +13,10 @@ use hyper::body::{Body as _, Incoming};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite};
 use trierarch_routing::Budget;
 
-use crate::backend::{self, Upload};
+use crate::backend::{self, Download, Upload};
 use crate::body::{Content, Deadline, Exchange, ResponseBody};
 use crate::client::{Client, InFlight};
 use crate::extensions::Extensions;
@@ -28,6 +29,7 @@ use crate::routes::{self, Effort, Routes, Target};
 use crate::shares::Shares;
 use crate::table::Table;
 use crate::telemetry::Telemetry;
+use crate::workers::Workers;
 use crate::{headers, path, tunnel};
 
 const TUNNELS_MAX: usize = 131_072;
@@ -38,6 +40,7 @@ pub(crate) struct Proxy {
     pub(crate) routes: ArcSwap<Routes>,
     pub(crate) trusted: ArcSwap<Trusted>,
     pub(crate) telemetry: Telemetry,
+    pub(crate) workers: Workers,
     builder: Mutex<routes::Builder>,
     effort: Effort,
     tunnels: Arc<Shares>,
@@ -50,8 +53,9 @@ enum Route<'a> {
 }
 
 impl Proxy {
-    pub(crate) fn new() -> Self {
+    pub(crate) fn new(workers: Workers) -> Self {
         Self {
+            workers,
             routes: ArcSwap::default(),
             trusted: ArcSwap::default(),
             telemetry: Telemetry::default(),
@@ -105,7 +109,11 @@ impl Proxy {
         exchange.record.set_status(status);
         *response.version_mut() = Version::HTTP_11;
         if let Some(client) = upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) {
-            tokio::spawn(run_tunnel(client, hyper::upgrade::on(&mut response), exchange));
+            if let Content::Left(Download::Left(body)) = response.body_mut()
+                && let Some(backend) = body.take_upgraded()
+            {
+                tokio::spawn(run_tunnel(client, backend, exchange));
+            }
             return response.map(|content| ResponseBody::new(content, None));
         }
         let leaves_body_unread = has_body && exchange.lease.is_none();
@@ -334,7 +342,7 @@ fn set_framing(head: &mut Parts, body: &Incoming, is_chunked: bool, upgrade: Opt
     // hyper sends `100 Continue` itself when the body is first read, and old servers refuse the header.
     head.headers.remove(EXPECT);
     if is_chunked {
-        // Otherwise hyper drops the body of a GET request.
+        // Otherwise the body of a GET request would not be sent.
         head.headers
             .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     } else if body.is_end_stream()
@@ -349,7 +357,7 @@ fn set_framing(head: &mut Parts, body: &Incoming, is_chunked: bool, upgrade: Opt
 }
 
 /// Removes the parts of a response that concern only the connection to the backend.
-fn clean_response(response: &mut Response<Incoming>, is_upgrade: bool) -> Result<(), Failure> {
+fn clean_response(response: &mut Response<Download>, is_upgrade: bool) -> Result<(), Failure> {
     let protocol = match response.status() {
         StatusCode::SWITCHING_PROTOCOLS if !is_upgrade => return Err(Failure::NoResponse),
         StatusCode::SWITCHING_PROTOCOLS | StatusCode::UPGRADE_REQUIRED => response.headers().get(UPGRADE).cloned(),
@@ -362,9 +370,7 @@ fn clean_response(response: &mut Response<Incoming>, is_upgrade: bool) -> Result
     Ok(())
 }
 
-async fn run_tunnel(client: OnUpgrade, backend: OnUpgrade, _exchange: Box<Exchange>) -> Option<()> {
-    let (client, backend) = tokio::try_join!(client, backend).ok()?;
-    tunnel::copy(TokioIo::new(client), TokioIo::new(backend), tunnel::HALF_CLOSED_IDLE)
-        .await
-        .ok()
+async fn run_tunnel(client: OnUpgrade, backend: impl AsyncRead + AsyncWrite, _exchange: Box<Exchange>) -> Option<()> {
+    let client = TokioIo::new(client.await.ok()?);
+    tunnel::copy(client, backend, tunnel::HALF_CLOSED_IDLE).await.ok()
 }

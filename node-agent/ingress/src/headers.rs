@@ -73,6 +73,15 @@ pub(crate) fn is_chunked(headers: &HeaderMap) -> Option<bool> {
     }
 }
 
+/// Returns the length that a message announces, or `None` if it is missing, invalid or ambiguous.
+pub(crate) fn content_length(headers: &HeaderMap) -> Option<u64> {
+    let add_digit = |sum: u64, byte: &u8| sum.checked_mul(10)?.checked_add(char::from(*byte).to_digit(10)?.into());
+    let mut lengths = list(headers, &CONTENT_LENGTH).map(|text| text.first().and(text.iter().try_fold(0, add_digit)));
+    let first = lengths.next()??;
+    // hyper uses the highest values for bodies of unknown length.
+    (first < 1 << 63 && lengths.all(|other| other == Some(first))).then_some(first)
+}
+
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
     let options = list(headers, &CONNECTION).filter(|option| !option.eq_ignore_ascii_case(b"keep-alive"));
     let named = Vec::from_iter(options.filter_map(|option| HeaderName::from_bytes(option).ok()));

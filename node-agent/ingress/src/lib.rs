@@ -39,6 +39,7 @@ mod telemetry;
 mod tests;
 mod tunnel;
 mod wildcard;
+mod workers;
 
 pub use backend::{DEMAND_SOCKET, ServiceUse, mark_connections_to_pods};
 pub use config::{Backend, Certificate, Config, Outcome, Route};

@@ -5,6 +5,7 @@ mod builder;
 mod connect;
 mod demand;
 mod endpoint;
+mod http1;
 mod mirror;
 mod socket;
 mod stream;
@@ -12,6 +13,7 @@ mod tee;
 mod trust;
 mod upload;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -19,16 +21,19 @@ use std::time::Duration;
 use http::header::{CONTENT_TYPE, HOST, UPGRADE};
 use http::uri::{Authority, Scheme};
 use http::{HeaderName, HeaderValue, Request, Response, Uri, Version};
+use http_body_util::Either;
 use hyper::body::{Body as _, Incoming};
+use hyper::client::conn::http2;
 
 pub(crate) use self::builder::Builder;
 pub use self::connect::mark_connections_to_pods;
 pub(crate) use self::demand::Demand;
 pub use self::demand::{DEMAND_SOCKET, ServiceUse};
 use self::demand::{Gate, Visit};
-use self::endpoint::Endpoint;
 pub(crate) use self::endpoint::Lease;
+use self::endpoint::{Connection, Endpoint};
 pub(crate) use self::tee::MirrorBudget;
+use self::upload::Waits;
 pub(crate) use self::upload::{Upload, duration};
 use crate::failure::Failure;
 use crate::options::Timeouts;
@@ -40,6 +45,9 @@ const LONG_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// How often a request may be sent to external names before it counts as a loop (`Spec:` RFC 8586).
 const EXTERNAL_HOPS_MAX: usize = 4;
 pub(crate) const CDN_LOOP: HeaderName = HeaderName::from_static("cdn-loop");
+
+/// The body of a response over HTTP/1 or HTTP/2.
+pub(crate) type Download = Either<http1::Download, Incoming>;
 
 /// The servers of one entry of [`crate::Table::backends`].
 #[derive(Default)]
@@ -62,7 +70,7 @@ impl Upstream {
         mut request: Request<Upload>,
         timeouts: &Timeouts,
         preferred: Option<u64>,
-    ) -> Result<(Response<Incoming>, Lease), Failure> {
+    ) -> Result<(Response<Download>, Lease), Failure> {
         let visit = self.visit().await?;
         let endpoints = visit.as_ref().map_or(&*self.endpoints, |visit| &visit.endpoints);
         if endpoints.is_empty() {
@@ -75,11 +83,13 @@ impl Upstream {
         let first = preferred
             .and_then(|id| endpoints.iter().position(|endpoint| endpoint.id == id))
             .unwrap_or_else(|| self.next_endpoint.fetch_add(1, Ordering::Relaxed) % endpoints.len());
-        let progress = request.body().progress.clone();
+        let (progress, waits) = (request.body().progress.clone(), Waits::new(timeouts, is_grpc));
+        let (head, mut body) = request.into_parts();
+        let is_repeatable = head.method.is_idempotent() && body.is_end_stream();
         for attempt in 0..ATTEMPTS {
             let endpoint = &endpoints[(first + attempt) % endpoints.len()];
             // If one pooled connection was stale, the others probably are too.
-            let mut connection = match (attempt == 0).then(|| endpoint.reuse(is_http2)).flatten() {
+            let connection = match (attempt == 0).then(|| endpoint.reuse(is_http2)).flatten() {
                 Some(connection) => connection,
                 None => {
                     let timeout = self.connect_timeout(timeouts);
@@ -89,26 +99,28 @@ impl Upstream {
                     }
                 }
             };
-            let copy = copy_for_retry(&request);
-            let result = tokio::select! {
-                biased;
-                result = connection.send(request) => result,
-                failure = progress.timed_out(timeouts, is_grpc) => return Err(failure),
-            };
-            let mut error = match result {
-                Ok(response) => {
-                    let (endpoint, connection) = (Arc::clone(endpoint), Some(connection));
-                    return Ok((
-                        response,
-                        Lease {
-                            endpoint,
-                            connection,
-                            progress,
-                            _visit: visit,
-                        },
-                    ));
+            let (result, shared) = match connection {
+                Connection::Http1(connection) => {
+                    let result = connection.send(endpoint, &head, &mut body, waits).await;
+                    let result = result.map(|response| response.map(Either::Left));
+                    (result.map_err(|failure| (failure, None)), None)
                 }
-                Err(error) => error,
+                Connection::Http2(mut sender) => {
+                    let request = Request::from_parts(head.clone(), std::mem::take(&mut body));
+                    (Box::pin(send_http2(&mut sender, request, waits)).await, Some(sender))
+                }
+            };
+            let unsent = match result {
+                Ok(response) => {
+                    let lease = Lease {
+                        endpoint: Arc::clone(endpoint),
+                        _shared: shared,
+                        _visit: visit,
+                    };
+                    return Ok((response, lease));
+                }
+                Err((Failure::NoResponse, unsent)) => unsent,
+                Err((failure, _)) => return Err(failure),
             };
             if let Some(failure) = progress.failure() {
                 return Err(failure);
@@ -116,7 +128,8 @@ impl Upstream {
             if is_http2 {
                 endpoint.retire_shared();
             }
-            request = error.take_message().or(copy).ok_or(Failure::NoResponse)?;
+            let repeated = is_repeatable.then(Upload::default);
+            body = unsent.map(|body| *body).or(repeated).ok_or(Failure::NoResponse)?;
         }
         Err(Failure::NoResponse)
     }
@@ -169,15 +182,22 @@ pub(crate) fn is_grpc(headers: &http::HeaderMap) -> bool {
     )
 }
 
-fn copy_for_retry(request: &Request<Upload>) -> Option<Request<Upload>> {
-    (request.method().is_idempotent() && request.body().is_end_stream()).then(|| {
-        let mut copy = Request::default();
-        *copy.method_mut() = request.method().clone();
-        *copy.uri_mut() = request.uri().clone();
-        *copy.version_mut() = request.version();
-        *copy.headers_mut() = request.headers().clone();
-        copy
-    })
+/// # Errors
+/// Returns the failure, together with the body if nothing was sent.
+async fn send_http2(
+    sender: &mut http2::SendRequest<Upload>,
+    request: Request<Upload>,
+    waits: Waits,
+) -> Result<Response<Download>, (Failure, Option<Box<Upload>>)> {
+    let (progress, timer) = (request.body().progress.clone(), pin!(tokio::time::sleep(Duration::MAX)));
+    tokio::select! {
+        biased;
+        result = sender.try_send_request(request) => match result {
+            Ok(response) => Ok(response.map(Either::Right)),
+            Err(mut error) => Err((Failure::NoResponse, error.take_message().map(|unsent| unsent.into_body().into()))),
+        },
+        failure = progress.timed_out(waits, timer) => Err((failure, None)),
+    }
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! A backend's socket, which reports a failed write only after a delay.
+//! The socket of an HTTP/2 connection to a backend, which reports a failed write only after a delay.
 //!
 //! A server that refuses an upload often responds and closes at once. hyper gives up when a write fails, so without the
 //! delay it would not read that response.

@@ -5,7 +5,6 @@ use std::sync::atomic::Ordering;
 
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::upload::Progress;
 use super::{ATTEMPTS, Lease, Upstream};
 use crate::failure::Failure;
 use crate::options::Timeouts;
@@ -29,9 +28,8 @@ impl Upstream {
             if let Ok(Ok(stream)) = tokio::time::timeout(timeout, endpoint.open_stream(is_encrypted)).await {
                 let lease = Lease {
                     endpoint: Arc::clone(endpoint),
-                    connection: None,
+                    _shared: None,
                     _visit: visit,
-                    progress: Progress::default(),
                 };
                 return Ok((stream, lease));
             }

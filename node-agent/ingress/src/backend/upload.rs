@@ -9,7 +9,7 @@ use bytes::Bytes;
 use http_body_util::Either;
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::time::{Instant, Sleep};
 
 use super::tee::{Copied, MirrorBudget, Tee};
 use crate::failure::{BoxError, Failure};
@@ -33,6 +33,13 @@ pub(crate) struct Upload {
 /// The stage of an upload and the time at which it began. A request without a body has none.
 #[derive(Clone, Default)]
 pub(super) struct Progress(Option<Arc<Mutex<(Stage, Instant)>>>);
+
+/// How long an upload may stall, and how long a backend may take to begin its response.
+#[derive(Clone, Copy)]
+pub(super) struct Waits {
+    send: Duration,
+    read: Duration,
+}
 
 #[derive(Clone, Copy, PartialEq)]
 enum Stage {
@@ -64,6 +71,14 @@ impl Upload {
         }
     }
 
+    /// Takes note that all announced bytes have been read. An HTTP/2 client may end its stream only later.
+    pub(super) fn complete(&mut self) {
+        if self.body.take().is_some() {
+            self.progress.enter(Stage::Complete);
+            self.tees.drain(..).for_each(Tee::finish);
+        }
+    }
+
     /// Returns a body that repeats the frames of this one as they are sent.
     pub(super) fn copy(&mut self, budget: &MirrorBudget) -> Self {
         if self.body.is_none() {
@@ -72,6 +87,15 @@ impl Upload {
         let (tee, copied) = budget.tee();
         self.tees.push(tee);
         Self::start(Either::Right(copied), u64::MAX)
+    }
+}
+
+impl Waits {
+    /// A gRPC stream may be silent in both directions, so it has only the timeouts that its route sets.
+    pub(super) fn new(timeouts: &Timeouts, is_grpc: bool) -> Self {
+        let [send, read] = [(timeouts.send, SEND_TIMEOUT), (timeouts.read, RESPONSE_TIMEOUT)]
+            .map(|(set, default)| duration(set).unwrap_or(if is_grpc { UNLIMITED } else { default }));
+        Self { send, read }
     }
 }
 
@@ -99,19 +123,18 @@ impl Progress {
         }
     }
 
-    /// Completes when the wait for the response's head must end. A gRPC stream may be silent in both directions, so it
-    /// has only the timeouts that its route sets.
-    pub(super) async fn timed_out(&self, timeouts: &Timeouts, is_grpc: bool) -> Failure {
-        let [send, read] = [(timeouts.send, SEND_TIMEOUT), (timeouts.read, RESPONSE_TIMEOUT)]
-            .map(|(set, default)| duration(set).unwrap_or(if is_grpc { UNLIMITED } else { default }));
+    /// Completes when the wait for the response's head must end.
+    pub(super) async fn timed_out(&self, Waits { send, read }: Waits, mut timer: Pin<&mut Sleep>) -> Failure {
         let Some(shared) = &self.0 else {
-            tokio::time::sleep(read).await;
+            timer.as_mut().reset(Instant::now() + read);
+            timer.await;
             return Failure::BackendTimeout;
         };
         let mut remaining = send;
         loop {
             // The stage may change to one with a shorter timeout in the meantime.
-            tokio::time::sleep(remaining.min(send).min(read)).await;
+            timer.as_mut().reset(Instant::now() + remaining.min(send).min(read));
+            timer.as_mut().await;
             let (stage, since) = *shared.lock();
             let (limit, failure) = match stage {
                 Stage::WaitingForClient => (send, Failure::ClientTimeout),

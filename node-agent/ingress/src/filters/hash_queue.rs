@@ -11,14 +11,12 @@ use std::sync::{Arc, LazyLock};
 use tokio::sync::{Mutex, OwnedMutexGuard, Semaphore};
 
 use crate::shares::client_of;
+use crate::workers;
 
 const LANES: u8 = 32;
 
 /// Hashing uses at most half of the cores.
-static THREADS: LazyLock<Semaphore> = LazyLock::new(|| {
-    let workers = tokio::runtime::Handle::current().metrics().num_workers();
-    Semaphore::new((workers / 2).clamp(1, 4))
-});
+static THREADS: LazyLock<Semaphore> = LazyLock::new(|| Semaphore::new((workers::cores() / 2).clamp(1, 4)));
 
 /// The queue of one namespace.
 #[derive(Default)]

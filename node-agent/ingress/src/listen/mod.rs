@@ -105,8 +105,10 @@ pub(crate) async fn serve(
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        if let Some(share) = shares.take(peer.ip()) {
-            connections.spawn(Arc::clone(&port).run_connection(tcp, peer.ip().to_canonical(), share));
+        // The socket moves to the runtime of its worker.
+        if let Some((share, tcp)) = shares.take(peer.ip()).zip(tcp.into_std().ok()) {
+            let connection = Arc::clone(&port).run_connection(tcp, peer.ip().to_canonical(), share);
+            connections.spawn_on(connection, &port.proxy.workers.least_busy());
         }
     }
     drop(listener);
@@ -115,8 +117,13 @@ pub(crate) async fn serve(
 }
 
 impl Port {
-    async fn run_connection(self: Arc<Self>, tcp: TcpStream, address: IpAddr, share: Share) -> Result<(), BoxError> {
-        let (socket, mut returned) = socket::lend(tcp)?;
+    async fn run_connection(
+        self: Arc<Self>,
+        tcp: std::net::TcpStream,
+        address: IpAddr,
+        share: Share,
+    ) -> Result<(), BoxError> {
+        let (socket, mut returned) = socket::lend(TcpStream::from_std(tcp)?)?;
         let _the_client_has_gone = Box::pin(self.serve_client(socket, address)).await;
         if let Ok(tcp) = returned.try_recv() {
             socket::close(tcp).await;
@@ -165,7 +172,8 @@ impl Port {
             let is_http2 = request.version() == http::Version::HTTP_2;
             client.activity.is_http2.store(is_http2, Ordering::Relaxed);
             let (proxy, in_flight) = (Arc::clone(&self.proxy), InFlight::new(&client));
-            async move { Ok::<_, Infallible>(proxy.handle(request, in_flight).await) }
+            // hyper would move a large future several times, and keep room for one in every idle connection.
+            Box::pin(async move { Ok::<_, Infallible>(proxy.handle(request, in_flight).await) })
         });
         let stream = TokioIo::new(Repaired::new(stream));
         let mut connection = std::pin::pin!(self.http.serve_connection_with_upgrades(stream, service));

@@ -196,3 +196,46 @@ async fn concurrent_clients_get_their_own_responses_while_pods_change() {
         client.await.unwrap();
     }
 }
+
+#[tokio::test]
+async fn bytes_after_a_response_never_reach_another_client() {
+    let mut site = Site::new(Default::default()).await;
+    let backend = site.manual_backend().await;
+    let (response, stray) = (
+        "HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n",
+        "HTTP/1.1 418 Stray\r\n\r\n",
+    );
+    let mut pods = Vec::new();
+    for (at_once, later) in [(stray, ""), ("", stray), ("", "")] {
+        let serve = async {
+            let mut pod = soon(backend.accept()).await.unwrap().0;
+            send_and_read(&mut pod, "", "\r\n\r\n").await;
+            pod.write_all([response, at_once].concat().as_bytes()).await.unwrap();
+            pod
+        };
+        let (status, mut pod) = tokio::join!(site.status("POST /", "\r\n"), serve);
+        assert_eq!(status, 200);
+        pod.write_all(later.as_bytes()).await.unwrap();
+        pods.push(pod);
+    }
+}
+
+#[tokio::test]
+async fn an_upload_continues_after_an_early_response_until_its_client_fails() {
+    let mut site = Site::new(Default::default()).await;
+    let backend = site.manual_backend().await;
+    for rest_of_response in ["ok", "o"] {
+        let mut client = site.connect().await;
+        let request = "PUT / HTTP/1.1\r\nhost: a.test\r\ncontent-length: 99\r\n\r\nfirst";
+        client.write_all(request.as_bytes()).await.unwrap();
+        let mut pod = soon(backend.accept()).await.unwrap().0;
+        send_and_read(&mut pod, "", "first").await;
+        let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 3\r\n\r\n!{rest_of_response}");
+        pod.write_all(response.as_bytes()).await.unwrap();
+        send_and_read(&mut client, "", &format!("!{rest_of_response}")).await;
+        client.write_all(b"more").await.unwrap();
+        send_and_read(&mut pod, "", "more").await;
+        drop(client);
+        soon(pod.read_u8()).await.unwrap_err();
+    }
+}
