@@ -1,19 +1,28 @@
 //! Service account tokens: ES256 JWTs that are bound to a service account and optionally to a pod, Secret or node.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use arc_swap::ArcSwap;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use trierarch_api::{GroupResource, Snapshot};
+use trierarch_primitives::ExpiringCache;
 use x509_parser::prelude::FromDer as _;
 
 use crate::authenticate::identity::User;
+use crate::clock;
 use crate::settings::ServiceAccountKeys;
 
 const ACCOUNTS: GroupResource = GroupResource::new("", "serviceaccounts");
+/// The total length of the tokens whose claims are remembered, which is about two thousand tokens of pods.
+const VERIFIED_BYTES_MAX: usize = 2 << 20;
+const VERIFIED_LIFETIME: Duration = Duration::from_secs(600);
 
 /// The claims of a token.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -99,6 +108,9 @@ struct KeySet {
     signing: EncodingKey,
     signing_id: String,
     public: Vec<PublicKey>,
+    /// The claims of the tokens that these keys have verified, by the SHA-256 of the token. Verifying a signature costs
+    /// several times as much as the rest of a small request.
+    verified: Mutex<ExpiringCache<[u8; 32], Arc<Claims>>>,
 }
 
 /// The keys that sign and verify service account tokens.
@@ -141,6 +153,7 @@ impl TokenKeys {
                 signing,
                 signing_id,
                 public,
+                verified: Mutex::new(ExpiringCache::new(VERIFIED_BYTES_MAX)),
             }),
             issuer: keys.issuer.clone(),
         })
@@ -189,7 +202,7 @@ impl TokenKeys {
         audiences: &[String],
         now: jiff::Timestamp,
     ) -> Result<(User, Vec<String>), String> {
-        let claims = self.claims(token)?;
+        let claims = self.claims(token, now)?;
         if claims.iss != self.issuer {
             return Err("the token has a different issuer".to_owned());
         }
@@ -205,26 +218,16 @@ impl TokenKeys {
         Ok((user_of(&claims), matching_audiences))
     }
 
-    fn claims(&self, token: &str) -> Result<Claims, String> {
-        let header = jsonwebtoken::decode_header(token).map_err(|error| error.to_string())?;
-        let mut validation = Validation::new(Algorithm::ES256);
-        validation.validate_aud = false;
-        validation.validate_nbf = true;
-        validation.leeway = 0;
-        let mut last_error = "no verification key matches the token".to_owned();
-        for key in self
-            .keys
-            .load()
-            .public
-            .iter()
-            .filter(|key| header.kid.as_ref().is_none_or(|kid| *kid == key.id))
-        {
-            match jsonwebtoken::decode::<Claims>(token, &key.key, &validation) {
-                Ok(data) => return Ok(data.claims),
-                Err(error) => last_error = error.to_string(),
-            }
+    /// Returns the claims of a token that has a valid signature and is in its validity period.
+    fn claims(&self, token: &str, now: jiff::Timestamp) -> Result<Arc<Claims>, String> {
+        let (keys, digest) = (self.keys.load(), digest_of(token));
+        if let Some(claims) = keys.remembered(&digest, now) {
+            return Ok(claims);
         }
-        Err(last_error)
+        let claims = Arc::new(keys.decode(token)?);
+        let expires_at = clock::monotonic() + VERIFIED_LIFETIME;
+        (keys.verified.lock()).insert_weighted(digest, Arc::clone(&claims), token.len(), expires_at);
+        Ok(claims)
     }
 
     /// Returns the JSON Web Key Set served at `/openid/v1/jwks`.
@@ -247,6 +250,36 @@ impl TokenKeys {
             "id_token_signing_alg_values_supported": ["ES256"],
         })
     }
+}
+
+impl KeySet {
+    fn remembered(&self, digest: &[u8; 32], now: jiff::Timestamp) -> Option<Arc<Claims>> {
+        let claims = self.verified.lock().get(digest, clock::monotonic()).cloned();
+        claims.filter(|claims| (claims.nbf..claims.exp).contains(&now.as_second()))
+    }
+
+    fn decode(&self, token: &str) -> Result<Claims, String> {
+        let header = jsonwebtoken::decode_header(token).map_err(|error| error.to_string())?;
+        let mut validation = Validation::new(Algorithm::ES256);
+        validation.validate_aud = false;
+        validation.validate_nbf = true;
+        validation.leeway = 0;
+        let mut last_error = "no verification key matches the token".to_owned();
+        let is_named = |key: &&PublicKey| header.kid.as_ref().is_none_or(|kid| *kid == key.id);
+        for key in self.public.iter().filter(is_named) {
+            match jsonwebtoken::decode::<Claims>(token, &key.key, &validation) {
+                Ok(data) => return Ok(data.claims),
+                Err(error) => last_error = error.to_string(),
+            }
+        }
+        Err(last_error)
+    }
+}
+
+/// Uses ring, which is faster than the crate sha2 on processors without instructions for SHA-256.
+fn digest_of(token: &str) -> [u8; 32] {
+    let digest = ring::digest::digest(&ring::digest::SHA256, token.as_bytes());
+    digest.as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 /// Returns the ID of a public key in PEM.
@@ -341,4 +374,41 @@ fn user_of(claims: &Claims) -> User {
         set("node-uid", &node.uid);
     }
     user
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn generate_keys() -> ServiceAccountKeys {
+        let pair = rcgen::KeyPair::generate().unwrap();
+        ServiceAccountKeys {
+            signing_key_pem: pair.serialize_pem(),
+            verification_keys_pem: vec![pair.public_key_pem()],
+            issuer: "issuer".to_owned(),
+            audiences: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn a_signature_is_verified_once_but_counts_only_for_its_token_period_and_key() {
+        let (keys, now) = (TokenKeys::new(&generate_keys()).unwrap(), clock::now());
+        let claims = Claims {
+            nbf: now.as_second(),
+            exp: now.as_second() + 3600,
+            ..Claims::default()
+        };
+        let token = keys.sign(&claims).unwrap();
+        let first = keys.claims(&token, now).unwrap();
+        assert!(Arc::ptr_eq(&first, &keys.claims(&token, now).unwrap()));
+
+        let (signed, _) = token.rsplit_once('.').unwrap();
+        assert!(keys.claims(&format!("{signed}.{}", "A".repeat(86)), now).is_err());
+        for second in [claims.nbf - 1, claims.exp] {
+            let time = jiff::Timestamp::from_second(second).unwrap();
+            assert!(keys.keys.load().remembered(&digest_of(&token), time).is_none());
+        }
+        keys.replace(&generate_keys()).unwrap();
+        assert!(keys.claims(&token, now).is_err());
+    }
 }
