@@ -16,6 +16,7 @@ var (
 	rounds   = flag.Int("rounds", 5, "number of rounds; the median is reported")
 	rows     = flag.String("rows", "", "regular expression that selects rows by title (default: all rows)")
 	counts   = flag.String("connections", "1,16,64", "numbers of connections for the requests to single objects")
+	user     = flag.Bool("user", false, "send the requests as an ordinary user instead of an administrator")
 	verbose  = flag.Bool("verbose", false, "print the measurements behind each ratio")
 	schedule = flag.String("schedule", "", "scheduler workload to run instead of the API benchmarks")
 	third    = flag.String("third", "", "address and port of Trierarch's third master, which the restart benchmark kills")
@@ -28,6 +29,11 @@ func main() {
 	flag.Parse()
 	for _, argument := range flag.Args() {
 		servers = append(servers, newServer(argument))
+	}
+	if *user {
+		for _, s := range servers {
+			s.becomeOrdinaryUser()
+		}
 	}
 	if *schedule != "" {
 		scheduling(*schedule)
