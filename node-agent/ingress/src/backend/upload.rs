@@ -71,7 +71,7 @@ impl Upload {
         }
     }
 
-    /// Takes note that all announced bytes have been read. An HTTP/2 client may end its stream only later.
+    /// Records that all announced bytes have been read. An HTTP/2 client may end its stream only later.
     pub(super) fn complete(&mut self) {
         if self.body.take().is_some() {
             self.progress.enter(Stage::Complete);

@@ -204,7 +204,7 @@ impl Decoder {
         Ok(Some(Frame::trailers(trailers)))
     }
 
-    /// Takes note that the server has closed the connection.
+    /// Records that the server has closed the connection.
     ///
     /// # Errors
     /// Fails if the body is incomplete.
@@ -217,7 +217,7 @@ impl Decoder {
     }
 }
 
-/// Asks for more input, unless the incomplete input has reached its limit.
+/// Returns `None`, which requests more input, or an error if the incomplete input has reached its limit.
 fn within<T>(input: &[u8], bytes_max: usize) -> io::Result<Option<T>> {
     if input.len() >= bytes_max {
         return Err(invalid("the response's head, trailers or chunk size are too long"));

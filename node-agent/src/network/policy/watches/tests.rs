@@ -85,7 +85,7 @@ impl World {
                 if peers.may_start_pods && names(&peers) == expected {
                     return;
                 }
-                // The test's clock stands still, so no deadline is due.
+                // The test's clock does not advance, so no deadline is due.
                 tokio::select! {
                     () = crate::changes::any(&mut peers.changes) => {}
                     () = self.watches.due(self.now + 2 * FALLBACK_TIME) => {}
