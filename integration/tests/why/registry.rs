@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Notify;
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::case::Case;
@@ -37,7 +37,7 @@ struct State {
     config: String,
     manifest: String,
     manifest_requests: AtomicUsize,
-    resumed: Notify,
+    is_resumed: watch::Sender<bool>,
 }
 
 impl Registry {
@@ -72,9 +72,10 @@ impl Registry {
         json!({"type": "kubernetes.io/dockerconfigjson", "stringData": {".dockerconfigjson": config.to_string()}})
     }
 
-    /// Sends the rest of a slow layer, which stops after 1 MiB.
+    /// Sends the rest of a slow layer, which stops after 1 MiB. This applies to all current and later requests, because
+    /// an agent repeats its request when it changes to another master.
     pub(crate) fn resume(&self) {
-        self.state.resumed.notify_one();
+        self.state.is_resumed.send_replace(true);
     }
 
     pub(crate) fn manifest_requests(&self) -> usize {
@@ -109,7 +110,7 @@ impl State {
             config,
             manifest,
             manifest_requests: AtomicUsize::new(0),
-            resumed: Notify::new(),
+            is_resumed: watch::Sender::new(false),
         })
     }
 
@@ -131,7 +132,8 @@ impl State {
         let (first, rest) = body.split_at(body.len().min(1 << 20));
         stream.write_all(&[response.as_bytes(), first].concat()).await?;
         if !head.contains("/private/") && body == self.layer {
-            self.resumed.notified().await;
+            let mut is_resumed = self.is_resumed.subscribe();
+            is_resumed.wait_for(|is| *is).await.map_err(std::io::Error::other)?;
         }
         stream.write_all(rest).await
     }
