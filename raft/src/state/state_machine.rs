@@ -424,8 +424,9 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         (self.state, self.meta) = (state, loaded);
-        *self.shared.db.write() = Some(Arc::new(db));
+        // This comes first, because a reader checks it after a read to learn whether the history was complete.
         self.shared.compacted.store(self.meta.compacted, Ordering::Release);
+        *self.shared.db.write() = Some(Arc::new(db));
         self.shared
             .forgotten_index
             .store(self.meta.forgotten_index, Ordering::Release);

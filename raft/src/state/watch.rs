@@ -2,6 +2,7 @@
 //!
 //! [`super::hub`] describes how changes reach a watcher.
 
+use std::io;
 use std::sync::Arc;
 
 use tokio::sync::OwnedSemaphorePermit;
@@ -11,6 +12,9 @@ pub use super::hub::{Event, EventKind, WatchError};
 use super::hub::{RingRead, Route, route_of_prefix, shrink_permit};
 use crate::command::Revision;
 use crate::state::shared::Shared;
+
+/// The number of revisions that are added to the index with one read.
+const BACKFILL_REVISIONS: u64 = 1 << 14;
 
 /// A position in the stream of changes below a key prefix.
 pub struct Watcher {
@@ -136,6 +140,7 @@ impl Watcher {
     }
 
     async fn read_history(&mut self, floor: Revision) -> Result<Vec<Arc<Event>>, WatchError> {
+        self.backfill_index().await?;
         let hub = self.shared.hub();
         let missed = hub.missed_revisions(&self.prefix, self.term.as_deref(), self.after, floor);
         if missed.as_ref().is_some_and(Vec::is_empty) {
@@ -163,21 +168,56 @@ impl Watcher {
                 only_at: missed.as_deref(),
             })
         };
-        let slice = match self.shared.environment.blocking_on(&self.runtime, reading).await {
-            Ok(Ok(slice)) => slice,
-            Ok(Err(error)) => {
-                if !self.shared.hub().is_closed() {
-                    tracing::error!(%error, "Could not read the history");
-                }
-                return Err(WatchError::Closed);
-            }
-            Err(_runtime_gone) => return Err(WatchError::Closed),
-        };
+        let slice = self.read_disk(reading).await?;
         // A compaction may have removed entries during the read.
         self.check_not_compacted()?;
         self.budget = permit.map(|room| shrink_permit(room, &slice.events));
         self.after = slice.upto.max(self.after);
         Ok(slice.events)
+    }
+
+    /// Extends the index of changes back to this watcher's position. After a restart, each of thousands of watchers
+    /// would otherwise scan the same part of the history.
+    async fn backfill_index(&self) -> Result<(), WatchError> {
+        let hub = self.shared.hub();
+        let unindexed_upto = || hub.unindexed_upto(&self.prefix, self.term.as_deref(), self.after);
+        while unindexed_upto().is_some() {
+            let turn = Arc::clone(&hub.history.backfilling).lock_owned().await;
+            self.check_not_compacted()?;
+            let Some(upto) = unindexed_upto() else { break };
+            let (shared, after) = (
+                Arc::clone(&self.shared),
+                self.after.max(upto.saturating_sub(BACKFILL_REVISIONS)),
+            );
+            // The result is kept even if this watcher is cancelled.
+            let reading = move || {
+                let changes = shared.db()?.index_changes(after, upto)?;
+                // A compaction may have removed entries during the read.
+                if shared.compacted() <= after {
+                    shared.hub().backfill(changes, upto);
+                }
+                drop(turn);
+                Ok(())
+            };
+            self.read_disk(reading).await?;
+        }
+        Ok(())
+    }
+
+    async fn read_disk<T: Send + 'static>(
+        &self,
+        read: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T, WatchError> {
+        match self.shared.environment.blocking_on(&self.runtime, read).await {
+            Ok(Ok(result)) => Ok(result),
+            Ok(Err(error)) => {
+                if !self.shared.hub().is_closed() {
+                    tracing::error!(%error, "Could not read the history");
+                }
+                Err(WatchError::Closed)
+            }
+            Err(_runtime_gone) => Err(WatchError::Closed),
+        }
     }
 
     /// Fails if this watcher has seen changes that were lost. Volatile changes are lost when a majority of the members

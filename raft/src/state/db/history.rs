@@ -10,7 +10,7 @@ use super::StateDb;
 use super::row::{Change, RawHistoryEntry};
 use crate::columns::StateColumn;
 use crate::command::{Key, Revision};
-use crate::state::hub::{BATCH_BYTES, BATCH_EVENTS, Event, EventKind};
+use crate::state::hub::{BATCH_BYTES, BATCH_EVENTS, Event, EventKind, Segment};
 use crate::state::past::PastChange;
 use crate::state::view::Record;
 use crate::{keys, records};
@@ -102,6 +102,24 @@ impl StateDb {
             None => self.scan(query.after, collect)?,
         }
         Ok(slice)
+    }
+
+    /// Indexes the changes in `(after, upto]`.
+    ///
+    /// # Errors
+    /// Returns `InvalidData` if an entry is corrupt.
+    pub(crate) fn index_changes(&self, after: Revision, upto: Revision) -> io::Result<Segment> {
+        let mut segment = Segment::new(after);
+        self.scan_part(after + 1, upto.checked_add(1), |entry| {
+            let change = entry.change()?;
+            if let Some(version) = &change.version {
+                segment.add_change(entry.key, version.terms.iter().copied(), entry.revision);
+            } else if let Some(deleted) = self.version_before(&Key::copy_from_slice(entry.key), &change)? {
+                segment.add_change(entry.key, deleted.terms.iter().map(AsRef::as_ref), entry.revision);
+            }
+            Ok(())
+        })?;
+        Ok(segment)
     }
 
     /// Returns the version at `revision` of each key under `prefix` that changed after it, or `None` for a key that did

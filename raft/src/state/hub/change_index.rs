@@ -3,6 +3,9 @@
 //! When a member fails, thousands of watchers resume on another one, each up to a minute behind. With this index, a
 //! watcher reads only its own changes, usually none, instead of scanning the history.
 //!
+//! A member that has just started or installed a snapshot has not seen the earlier changes. They are read from the
+//! history when a watcher first needs them, once for all watchers.
+//!
 //! Names are stored as hashes. A collision adds revisions to a result, but never removes any.
 
 use std::collections::{HashMap, VecDeque};
@@ -14,12 +17,16 @@ use crate::state::revision_gaps::GAP;
 /// further back, and can show that none of the compacted changes concerned a watcher.
 const SEGMENTS_MAX: usize = 4;
 const SEGMENT_BYTES_MAX: usize = 4 << 20;
+/// The index is not extended into the past beyond this size.
+const BACKFILLED_BYTES_MAX: usize = SEGMENTS_MAX * SEGMENT_BYTES_MAX;
 /// The estimated memory of a name and of a revision, including spare capacity.
 const NAME_BYTES: usize = 96;
 const REVISION_BYTES: usize = 12;
 
 #[derive(Default)]
 pub(super) struct ChangeIndex {
+    /// The changes just before the oldest segment, which were read from the history. Their gaps are not known.
+    backfilled: Option<Segment>,
     /// The complete segments, oldest first.
     older: VecDeque<Segment>,
     current: Segment,
@@ -28,7 +35,7 @@ pub(super) struct ChangeIndex {
 }
 
 #[derive(Default)]
-struct Segment {
+pub(crate) struct Segment {
     /// The segment covers the revisions after this one.
     after: Revision,
     revisions: HashMap<u32, Vec<Revision>>,
@@ -41,6 +48,7 @@ impl ChangeIndex {
     /// Creates an index that knows nothing about the changes up to and including `revision`.
     pub(super) fn new(revision: Revision) -> Self {
         Self {
+            backfilled: None,
             older: VecDeque::new(),
             current: Segment::new(revision),
             upto: revision,
@@ -65,15 +73,41 @@ impl ChangeIndex {
         if self.current.after < compacted {
             self.start_segment();
         }
+        if self.first_recorded() <= compacted {
+            self.backfilled = None;
+        }
+    }
+
+    /// Returns the revision up to which the history must be read so that the index covers the changes after `after`.
+    /// Returns `None` if it covers them already, or may not grow.
+    pub(super) fn missing_upto(&self, after: Revision) -> Option<Revision> {
+        let has_room = self
+            .backfilled
+            .as_ref()
+            .is_none_or(|segment| segment.bytes < BACKFILLED_BYTES_MAX);
+        Some(self.start()).filter(|start| after < *start && has_room)
+    }
+
+    /// Adds all changes in `(earlier.after, upto]`, unless the index no longer starts at `upto`.
+    pub(super) fn backfill(&mut self, earlier: Segment, upto: Revision) {
+        if self.start() != upto {
+            return;
+        }
+        let segment = self.backfilled.get_or_insert_default();
+        (segment.after, segment.bytes) = (earlier.after, segment.bytes + earlier.bytes);
+        for (hash, revisions) in earlier.revisions {
+            segment.revisions.entry(hash).or_default().splice(0..0, revisions);
+        }
     }
 
     /// Returns the revisions after `after` at which `name` may have changed, in order. Returns `None` if the index does
     /// not reach back that far.
     pub(super) fn changes_after(&self, name: &[u8], after: Revision) -> Option<impl Iterator<Item = Revision>> {
         let hash = crc32fast::hash(name);
-        let lists = self.segments().filter_map(move |segment| segment.revisions.get(&hash));
+        let segments = self.backfilled.iter().chain(self.segments());
+        let lists = segments.filter_map(move |segment| segment.revisions.get(&hash));
         let revisions = lists.flat_map(move |list| list.iter().skip(list.partition_point(|one| *one <= after)));
-        (self.segments().next()?.after <= after).then_some(revisions.copied())
+        (self.start() <= after).then_some(revisions.copied())
     }
 
     /// Returns the latest revision up to which `name` is known not to have changed since `after`. A revision inside a
@@ -82,9 +116,23 @@ impl ChangeIndex {
         let mut gaps = self.segments().flat_map(|segment| &segment.gaps_after);
         let is_in_gap = gaps.any(|start| *start < after && after - start < GAP);
         match self.changes_after(name, after) {
-            Some(mut changes) if !is_in_gap => changes.next().map_or(self.upto.max(after), |first| first - 1),
+            Some(mut changes) if !is_in_gap && self.first_recorded() <= after => {
+                changes.next().map_or(self.upto.max(after), |first| first - 1)
+            }
             _ => after,
         }
+    }
+
+    /// Returns the revision after which the index has all changes.
+    fn start(&self) -> Revision {
+        self.backfilled
+            .as_ref()
+            .map_or(self.first_recorded(), |segment| segment.after)
+    }
+
+    /// Like [`Self::start`], without what was read from the history.
+    fn first_recorded(&self) -> Revision {
+        self.older.front().unwrap_or(&self.current).after
     }
 
     fn segments(&self) -> impl Iterator<Item = &Segment> {
@@ -96,16 +144,23 @@ impl ChangeIndex {
         self.older.push_back(complete);
         if self.older.len() >= SEGMENTS_MAX {
             self.older.pop_front();
+            self.backfilled = None;
         }
     }
 }
 
 impl Segment {
-    fn new(after: Revision) -> Self {
+    /// Creates an empty segment for the changes after this revision.
+    pub(crate) fn new(after: Revision) -> Self {
         Self {
             after,
             ..Self::default()
         }
+    }
+
+    /// Adds a change of `key` that is not older than any change in the segment.
+    pub(crate) fn add_change<'a>(&mut self, key: &'a [u8], terms: impl Iterator<Item = &'a [u8]>, revision: Revision) {
+        super::indexed_names(key, terms).for_each(|name| self.add(name, revision));
     }
 
     fn add(&mut self, name: &[u8], revision: Revision) {
@@ -156,6 +211,44 @@ mod tests {
                 }
             }
         }
+    }
+
+    fn segment(after: Revision, upto: Revision) -> Segment {
+        let mut segment = Segment::new(after);
+        (after + 1..=upto).for_each(|revision| segment.add(&[u8::from(revision % 2 == 0)], revision));
+        segment
+    }
+
+    #[test]
+    fn backfilled_changes_are_found_but_do_not_advance_a_revision() {
+        let mut index = ChangeIndex::new(9);
+        record(&mut index, &[1], 10);
+        for after in [7, 3] {
+            let upto = index.missing_upto(after).unwrap();
+            index.backfill(segment(after, upto), upto);
+        }
+        // This part was read before the index had changed.
+        index.backfill(segment(0, 9), 9);
+        assert_eq!([2, 3].map(|after| index.missing_upto(after)), [Some(3), None]);
+        assert_eq!(Vec::from_iter(index.changes_after(&[1], 4).unwrap()), [6, 8, 10]);
+        assert!(index.changes_after(&[1], 2).is_none());
+        assert_eq!(index.unchanged_upto(b"other", 4), 4, "the revision may be inside a gap");
+        index.follow_compaction(9);
+        assert!(index.changes_after(&[1], 8).is_none());
+    }
+
+    #[test]
+    fn backfilled_changes_are_bounded_and_dropped_with_the_oldest_segment() {
+        let mut index = ChangeIndex::new(9);
+        let mut large = segment(5, 9);
+        large.bytes = BACKFILLED_BYTES_MAX;
+        index.backfill(large, 9);
+        assert_eq!(index.missing_upto(0), None);
+        for revision in (10..).take(SEGMENTS_MAX) {
+            record(&mut index, &[1], revision);
+            index.start_segment();
+        }
+        assert!(index.changes_after(&[1], 9).is_none());
     }
 
     #[test]

@@ -21,6 +21,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use self::change_index::ChangeIndex;
+pub(super) use self::change_index::Segment;
 use crate::command::Revision;
 use crate::state::view::Record;
 
@@ -95,6 +96,8 @@ pub(crate) struct Hub {
 pub(super) struct HistoryReaders {
     read_slots: Semaphore,
     budget: Arc<Semaphore>,
+    /// Held by the one watcher that extends the index.
+    pub(super) backfilling: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Default for HistoryReaders {
@@ -102,6 +105,7 @@ impl Default for HistoryReaders {
         Self {
             read_slots: Semaphore::new(HISTORY_READERS_MAX),
             budget: Arc::new(Semaphore::new(READ_BYTES_MAX)),
+            backfilling: Arc::default(),
         }
     }
 }
@@ -188,9 +192,10 @@ impl Hub {
 
     /// Publishes the changes of the revisions up to `revision`.
     pub(crate) fn publish(&self, events: &[Arc<Event>], revision: Revision) {
-        let changes = events
-            .iter()
-            .flat_map(|event| indexed_names(&event.record).map(|name| (name, event.revision)));
+        let changes = events.iter().flat_map(|event| {
+            let terms = event.record.terms.iter().map(AsRef::as_ref);
+            indexed_names(&event.record.key, terms).map(|name| (name, event.revision))
+        });
         self.changes.lock().record(changes, revision);
         let mut woken: Vec<Arc<Route>> = Vec::new();
         {
@@ -250,7 +255,7 @@ impl Hub {
 
     /// Returns the first [`BATCH_EVENTS`] revisions in `(after, upto]` that may concern a watcher, or `None` if they
     /// are not known.
-    pub(super) fn missed_revisions(
+    pub(crate) fn missed_revisions(
         &self,
         prefix: &[u8],
         term: Option<&[u8]>,
@@ -260,6 +265,16 @@ impl Hub {
         let changes = self.changes.lock();
         let revisions = changes.changes_after(indexed_name(prefix, term)?, after)?;
         Some(revisions.take_while(|one| *one <= upto).take(BATCH_EVENTS).collect())
+    }
+
+    /// Returns the revision up to which the index lacks changes that a watcher at `after` needs, if it can take them.
+    pub(super) fn unindexed_upto(&self, prefix: &[u8], term: Option<&[u8]>, after: Revision) -> Option<Revision> {
+        indexed_name(prefix, term).and_then(|_| self.changes.lock().missing_upto(after))
+    }
+
+    /// Adds changes from the history to the index. `upto` is the result of [`Hub::unindexed_upto`].
+    pub(super) fn backfill(&self, changes: Segment, upto: Revision) {
+        self.changes.lock().backfill(changes, upto);
     }
 
     /// Evicts the changes up to and including `revision` from the rings.
@@ -403,10 +418,9 @@ fn routes_of_key(key: &[u8]) -> impl Iterator<Item = &[u8]> {
         .flatten()
 }
 
-/// Returns the names under which a change of `record` is indexed. The empty route has every change, and needs no index.
-fn indexed_names(record: &Record) -> impl Iterator<Item = &[u8]> {
-    let names = routes_of_key(&record.key).chain(record.terms.iter().map(AsRef::as_ref));
-    names.filter(|name| !name.is_empty())
+/// Returns the names under which a change of a record is indexed. The empty route has every change, and needs no index.
+fn indexed_names<'a>(key: &'a [u8], terms: impl Iterator<Item = &'a [u8]>) -> impl Iterator<Item = &'a [u8]> {
+    routes_of_key(key).chain(terms).filter(|name| !name.is_empty())
 }
 
 /// Returns a name under which all changes for a watcher are indexed.

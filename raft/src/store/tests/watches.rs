@@ -113,10 +113,10 @@ async fn watchers_miss_nothing_and_see_nothing_twice() {
 
 #[tokio::test]
 async fn a_watch_of_a_term_gets_the_same_changes_from_memory_and_from_disk() {
-    let cluster = Cluster::start(1).await;
+    let mut cluster = Cluster::start(1).await;
     let store = cluster.store(1);
-    let watch = async || store.watch(b"g/things/", 0).await.unwrap().with_term("mine".into());
-    let early = watch().await;
+    let watch = async |store: &Store| store.watch(b"g/things/", 0).await.unwrap().with_term("mine".into());
+    let early = watch(store).await;
     for (key, term) in [("g/things/a", ""), ("g/things/a", "mine"), ("g/things/b", "other")] {
         let mut txn = put(key, term);
         if let Op::Put { terms, .. } = &mut txn.ops[0] {
@@ -127,14 +127,26 @@ async fn a_watch_of_a_term_gets_the_same_changes_from_memory_and_from_disk() {
     for key in ["g/things/b", "g/things/a"] {
         store.txn(delete(key), TIMEOUT).await.unwrap();
     }
-    for mut watcher in [early, watch().await] {
+    let check = async |mut watcher: crate::Watcher| {
         let mut seen = Vec::new();
         while seen.last() != Some(&5) {
             let events = tokio::time::timeout(TIMEOUT, watcher.next()).await.unwrap().unwrap();
             seen.extend(events.iter().map(|event| event.revision));
         }
         assert_eq!(seen, [2, 5]);
-    }
+    };
+    check(early).await;
+    check(watch(store).await).await;
+
+    // After a restart, the first watcher indexes the history for all later ones.
+    cluster.close(1).await;
+    cluster.open(1).await;
+    let store = cluster.store(1);
+    store.linearizable_view(TIMEOUT).await.unwrap();
+    let indexed = |term: &[u8]| store.core().shared.hub().missed_revisions(b"", Some(term), 0, 5);
+    assert_eq!(indexed(b"other"), None);
+    check(watch(store).await).await;
+    assert_eq!(indexed(b"other"), Some(vec![3, 4]));
 }
 
 #[tokio::test]
