@@ -146,15 +146,25 @@ impl Subject {
     }
 }
 
-/// Returns the role that a binding grants to `user`, and a description of the matching subject.
-fn granted_role(binding: &Object, user: &User) -> Option<(RoleRef, String)> {
-    let parts = binding.view::<BindingParts>().ok()?;
-    let subject = parts
-        .subjects
-        .iter()
-        .flatten()
-        .find(|subject| subject.matches(user, &binding.namespace))?;
-    Some((parts.role_ref.clone(), subject.text(&binding.namespace)))
+/// A binding that applies to a user.
+struct Grant<'a> {
+    binding: &'a Object,
+    role: &'a RoleRef,
+    subject: &'a Subject,
+}
+
+impl Grant<'_> {
+    /// Returns the reason for allowing a request.
+    fn reason(&self) -> String {
+        let (namespace, name) = (&self.binding.namespace, &self.binding.name);
+        let binding = if namespace.is_empty() {
+            format!("ClusterRoleBinding {name:?}")
+        } else {
+            format!("RoleBinding {:?}", [name.as_str(), "/", namespace.as_str()].concat())
+        };
+        let (RoleRef { kind, name }, subject) = (self.role, self.subject.text(namespace));
+        format!("RBAC: allowed by {binding} of {kind} {name:?} to {subject}")
+    }
 }
 
 /// Returns the rules of the referenced role, or a message that names the missing role.
@@ -180,46 +190,33 @@ fn visit(
     snapshot: &dyn Snapshot,
     user: &User,
     namespace: &str,
-    mut visit: impl FnMut(&[PolicyRule], &str) -> bool,
+    mut visit: impl FnMut(&[PolicyRule], &Grant<'_>) -> bool,
 ) -> Result<(), Vec<String>> {
     let mut missing = Vec::new();
     // A role that is bound more than once needs only one visit.
     let mut seen = BTreeSet::new();
-    let mut is_new = |role: &RoleRef| seen.insert((role.kind == "ClusterRole", role.name.clone()));
-    for binding in snapshot.list(&CLUSTER_ROLE_BINDINGS, None) {
-        if let Some((role, subject)) = granted_role(&binding, user) {
-            match role_rules(snapshot, &role, "") {
-                Ok(_) if !is_new(&role) => {}
-                Ok(rules) => {
-                    let via = format!(
-                        "ClusterRoleBinding {:?} of {} {:?} to {subject}",
-                        binding.name, role.kind, role.name
-                    );
-                    if visit(&rules.rules, &via) {
-                        return Ok(());
-                    }
-                }
-                Err(text) => missing.push(text),
-            }
-        }
-    }
-    if !namespace.is_empty() {
-        for binding in snapshot.list(&ROLE_BINDINGS, Some(namespace)) {
-            if let Some((role, subject)) = granted_role(&binding, user) {
-                match role_rules(snapshot, &role, namespace) {
-                    Ok(_) if !is_new(&role) => {}
-                    Ok(rules) => {
-                        let name = format!("{}/{}", binding.name, binding.namespace);
-                        if visit(
-                            &rules.rules,
-                            &format!("RoleBinding {name:?} of {} {:?} to {subject}", role.kind, role.name),
-                        ) {
-                            return Ok(());
-                        }
-                    }
-                    Err(text) => missing.push(text),
-                }
-            }
+    let in_namespace = Some(namespace)
+        .filter(|namespace| !namespace.is_empty())
+        .into_iter()
+        .flat_map(|namespace| snapshot.list(&ROLE_BINDINGS, Some(namespace)));
+    for binding in snapshot
+        .list(&CLUSTER_ROLE_BINDINGS, None)
+        .into_iter()
+        .chain(in_namespace)
+    {
+        let Ok(parts) = binding.view::<BindingParts>() else {
+            continue;
+        };
+        let mut subjects = parts.subjects.iter().flatten();
+        let Some(subject) = subjects.find(|subject| subject.matches(user, &binding.namespace)) else {
+            continue;
+        };
+        let (binding, role) = (&*binding, &parts.role_ref);
+        match role_rules(snapshot, role, &binding.namespace) {
+            Ok(_) if !seen.insert((role.kind == "ClusterRole", role.name.clone())) => {}
+            Ok(rules) if visit(&rules.rules, &Grant { binding, role, subject }) => return Ok(()),
+            Ok(_) => {}
+            Err(text) => missing.push(text),
         }
     }
     Err(missing)
@@ -228,9 +225,9 @@ fn visit(
 /// Decides whether a user's rules cover a request.
 pub fn decide(snapshot: &dyn Snapshot, user: &User, info: &RequestInfo) -> Decision {
     let mut allowed = None;
-    let outcome = visit(snapshot, user, &info.namespace, |rules, via| {
+    let outcome = visit(snapshot, user, &info.namespace, |rules, grant| {
         if rules.iter().any(|rule| rule.covers(info)) {
-            allowed = Some(format!("RBAC: allowed by {via}"));
+            allowed = Some(grant.reason());
         }
         allowed.is_some()
     });
