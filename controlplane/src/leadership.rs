@@ -10,6 +10,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use futures::future::OptionFuture;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use trierarch_api::{GroupResource, ObjectKey};
 use trierarch_apiserver::aggregation::availability;
 use trierarch_apiserver::local::Patch;
@@ -33,6 +34,7 @@ use crate::local::InProcess;
 use crate::rotation::{self, NodeCredentials};
 use crate::short_periods::ShortPeriods;
 use crate::signer::Signer;
+use crate::standby::{self, Standby};
 use crate::token_secrets::TokenSecrets;
 use crate::volume_data::{self, Files, Services};
 use crate::{endpoints, masters, network, pings};
@@ -119,6 +121,7 @@ pub(crate) async fn follow_with(
     let mut running: Option<Running> = None;
     let mut staleness = parts.server.staleness();
     let mut key_recoveries = parts.server.data_key_recoveries();
+    let (mut standby, mut next_update) = (Standby::default(), Instant::now() + standby::INTERVAL);
     loop {
         let mut current = *leadership.borrow_and_update();
         // A leader that is cut off keeps its role until it hears of its successor, but none of its writes can succeed.
@@ -132,10 +135,20 @@ pub(crate) async fn follow_with(
         {
             tracing::info!(raft_term = old.term, "Stopped the leader-only components");
             old.stop().await;
+            next_update = Instant::now() + standby::INTERVAL;
         }
         if running.is_none() && current.established {
             let bundle = bundles.as_mut().map(|bundles| Arc::clone(&bundles.borrow_and_update()));
-            match start(&parts, bundle.as_deref(), files.as_ref(), periods, current.term).await {
+            match start(
+                &parts,
+                bundle.as_deref(),
+                files.as_ref(),
+                periods,
+                current.term,
+                &mut standby,
+            )
+            .await
+            {
                 Ok(started) => {
                     tracing::info!(raft_term = current.term, "Started the leader-only components");
                     running = Some(started);
@@ -157,6 +170,10 @@ pub(crate) async fn follow_with(
                 break;
             },
             Ok(()) = staleness.changed() => {}
+            () = tokio::time::sleep_until(next_update), if running.is_none() => {
+                standby.update(&parts.server).await;
+                next_update = Instant::now() + standby::INTERVAL;
+            }
             Some(Ok(())) = OptionFuture::from(bundles.as_mut().map(watch::Receiver::changed)) => {
                 OptionFuture::from(running.take().map(Running::stop)).await;
             }
@@ -186,6 +203,7 @@ async fn start(
     files: Option<&Arc<Files>>,
     periods: ShortPeriods,
     term: Term,
+    standby: &mut Standby,
 ) -> anyhow::Result<Running> {
     // After this read, every write acknowledged before this term is visible.
     parts.store.linearizable_view(TIMEOUT).await?;
@@ -243,8 +261,10 @@ async fn start(
             files: Arc::clone(files),
         }));
     }
-    let controllers = Manager::start_these(Arc::clone(&as_cluster), Arc::clone(&clock), controllers).await;
-    let scheduler = Scheduler::start(scheduler_client, clock, trierarch_scheduler::Config::default()).await;
+    let controllers =
+        Manager::start_from(as_cluster, Arc::clone(&clock), controllers, standby.controllers.take()).await;
+    let config = trierarch_scheduler::Config::default();
+    let scheduler = Scheduler::start_from(scheduler_client, clock, config, standby.scheduler.take()).await;
     let periodic = tokio::spawn(periodic(
         parts.clone(),
         local("system:apiserver"),

@@ -385,7 +385,6 @@ async fn serve_with(
     let bundles = Some(pki.bundles());
     let leader = actix_rt::spawn(leadership::follow_with(parts, periods, bundles, Some(files)));
     let follower = actix_rt::spawn(rotation_follower(server.api(), store, &config, &pki).run());
-    let standby = actix_rt::spawn(crate::standby::run(Arc::clone(server.api())));
     let renewal = actix_rt::spawn(renew(Arc::clone(&pki)));
     let range = crate::address_range::store(Arc::clone(server.api()), extras.load_balancer_range);
     let range = actix_rt::spawn(range);
@@ -416,7 +415,6 @@ async fn serve_with(
     tracing::info!("Shutting down");
     renewal.abort();
     follower.abort();
-    standby.abort();
     backups.abort();
     encryption_task.abort();
     range.abort();

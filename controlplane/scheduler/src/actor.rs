@@ -21,6 +21,7 @@ use crate::cluster::{Notice, SchedulerCluster};
 use crate::core::{Config, Core, Effect, isolate};
 use crate::metrics::Metrics;
 use crate::pod::PodInfo;
+use crate::standby::Standby;
 use crate::writers::Writers;
 
 /// A function that returns the current time.
@@ -46,6 +47,8 @@ type LiveObjects = Arc<Mutex<[(&'static str, usize); 4]>>;
 /// The scheduler of a leading master.
 pub struct Scheduler {
     core: Core,
+    /// Replaces `core` when the actor starts.
+    standby: Option<Standby>,
     cluster: Arc<dyn SchedulerCluster>,
     clock: Clock,
     writers: Writers,
@@ -73,6 +76,16 @@ struct Stop;
 impl Scheduler {
     /// Starts the scheduler on a dedicated thread. Call it on the leader, inside an actix `System`.
     pub async fn start(cluster: Arc<dyn SchedulerCluster>, clock: Clock, config: Config) -> Handle {
+        Self::start_from(cluster, clock, config, None).await
+    }
+
+    /// Like [`Scheduler::start`], but reuses what this master has prepared as a follower, with the same `config`.
+    pub async fn start_from(
+        cluster: Arc<dyn SchedulerCluster>,
+        clock: Clock,
+        config: Config,
+        standby: Option<Standby>,
+    ) -> Handle {
         let arbiter = Arbiter::new();
         let (ready, started) = oneshot::channel();
         let core = Core::without_label_copies(config);
@@ -84,6 +97,7 @@ impl Scheduler {
             let writers = Writers::start(std::thread::available_parallelism().map_or(1, usize::from));
             let actor = Self {
                 core,
+                standby,
                 cluster,
                 clock,
                 writers,
@@ -294,7 +308,15 @@ impl Actor for Scheduler {
             (changes.recv_many(&mut notices, NOTICE_BATCH_MAX).await > 0).then_some((notices, changes))
         });
         ctx.add_stream(stream);
-        self.core.resync(&*self.cluster.snapshot(), (self.clock)());
+        let (snapshot, now) = (self.cluster.snapshot(), (self.clock)());
+        match self
+            .standby
+            .take()
+            .and_then(|standby| standby.into_core(&*snapshot, now))
+        {
+            Some(core) => self.core = core,
+            None => self.core.resync(&*snapshot, now),
+        }
         self.drive(ctx);
     }
 }

@@ -21,9 +21,14 @@ use crate::queue::{ClusterEvent, Queue};
 use crate::snapshot::Nodes;
 use crate::volumes::{ClaimConstraints, Volumes, transferred_claim};
 
-const PODS: GroupResource = GroupResource::new("", "pods");
+pub(crate) const PODS: GroupResource = GroupResource::new("", "pods");
 const NODES: GroupResource = GroupResource::new("", "nodes");
 const NAMESPACES: GroupResource = GroupResource::new("", "namespaces");
+
+/// Returns the resources that the scheduler reads.
+pub(crate) fn resources() -> impl Iterator<Item = GroupResource> {
+    Volumes::RESOURCES.into_iter().chain([NAMESPACES, BUDGETS, NODES, PODS])
+}
 
 /// The settings of the scheduler.
 #[derive(Clone, Debug)]
@@ -153,6 +158,19 @@ impl Core {
         }
         for (node, pod) in nominated.into_all().filter(|(_, pod)| self.queue.contains(&pod.id.uid)) {
             self.nominated.insert(node, pod, &mut self.nodes);
+        }
+    }
+
+    /// Forgets the pods that wait for a node.
+    pub(crate) fn forget_pending(&mut self) {
+        self.queue = Queue::default();
+        self.gated_to_report = Vec::new();
+    }
+
+    /// Queues the pods that wait for a node.
+    pub(crate) fn read_pending(&mut self, view: &dyn Snapshot, now: Timestamp) {
+        for pod in view.list(&PODS, None).iter().filter(|pod| pod.pod().node.is_empty()) {
+            isolate(pod, || self.pod_changed(None, Some(pod), now));
         }
     }
 

@@ -22,6 +22,7 @@ mod refusal;
 pub mod resources;
 pub mod scores;
 mod shortfall;
+mod standby;
 #[cfg(test)]
 mod tests;
 mod visits;
@@ -36,3 +37,4 @@ pub use core::{Config, Core, Effect};
 
 pub use actor::{Clock, Handle, Scheduler};
 pub use cluster::{Notice, PodId, SchedulerCluster};
+pub use standby::Standby;

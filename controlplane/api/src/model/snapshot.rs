@@ -1,6 +1,7 @@
 //! The view that controllers and the scheduler read: all objects at one revision, looked up by primary key or by
 //! secondary index.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::model::kind::{GroupResource, Registry};
@@ -79,6 +80,32 @@ pub trait Snapshot: Send + Sync {
             .filter(|kind| kind.stored_as.is_none())
             .flat_map(|kind| self.by_term(&kind.storage(), None, term))
             .collect()
+    }
+    /// Returns one change for each object of a resource that differs from its version in `earlier`. An object that was
+    /// deleted and created again counts as changed. The result is `None` if the snapshots cannot be compared, for
+    /// example after a [failed read](Self::has_failed_read).
+    fn changes_since(&self, earlier: &dyn Snapshot, resource: &GroupResource) -> Option<Vec<Change>> {
+        let mut versions = BTreeMap::<_, [Option<Arc<Object>>; 2]>::new();
+        for (side, objects) in [(0, earlier.list(resource, None)), (1, self.list(resource, None))] {
+            for object in objects {
+                let slots = versions.entry(object.key()).or_default();
+                slots[side] = Some(object);
+            }
+        }
+        let changes = versions
+            .into_values()
+            .filter(|[old, new]| old.as_ref().map(Arc::as_ptr) != new.as_ref().map(Arc::as_ptr))
+            .map(|[old, new]| Change {
+                resource: resource.clone(),
+                revision: self.revision(),
+                old,
+                new,
+            });
+        (!earlier.has_failed_read() && !self.has_failed_read()).then(|| changes.collect())
+    }
+    /// Returns the snapshot itself if [`Self::changes_since`] needs its concrete type.
+    fn as_any(&self) -> Option<&dyn std::any::Any> {
+        None
     }
 }
 

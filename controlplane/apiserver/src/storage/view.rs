@@ -1,9 +1,11 @@
 //! Adapts the store for the API: decodes records to objects and converts store errors to API errors.
 
 use std::any::Any;
+use std::cmp;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use trierarch_api::snapshot::Change;
 use trierarch_api::{ApiError, GroupResource, IndexTerm, Kind, Object, ObjectKey, Reason, Registry, Scope, Snapshot};
 use trierarch_raft::{Record, StoreError, View};
 
@@ -146,6 +148,49 @@ impl Snapshot for StoreSnapshot {
             .filter_map(|record| self.object(record))
             .collect()
     }
+
+    fn changes_since(&self, earlier: &dyn Snapshot, resource: &GroupResource) -> Option<Vec<Change>> {
+        let earlier: &Self = earlier.as_any()?.downcast_ref()?;
+        let prefix = ObjectKey::prefix(resource, None);
+        let changes = differences(earlier.view.range(&prefix, None), self.view.range(&prefix, None))
+            .map(|(old, new)| Change {
+                resource: resource.clone(),
+                revision: self.revision(),
+                old: old.and_then(|record| earlier.object(record)),
+                new: new.and_then(|record| self.object(record)),
+            })
+            .collect();
+        (!earlier.has_failed_read() && !self.has_failed_read()).then_some(changes)
+    }
+
+    fn as_any(&self) -> Option<&dyn Any> {
+        Some(self)
+    }
+}
+
+/// Returns the old and the new record of each key that differs between two sequences in key order. Views share their
+/// unchanged records, so these are recognised by their address, without a CPU cache miss.
+fn differences<'a>(
+    old: impl Iterator<Item = &'a Arc<Record>>,
+    new: impl Iterator<Item = &'a Arc<Record>>,
+) -> impl Iterator<Item = (Option<&'a Arc<Record>>, Option<&'a Arc<Record>>)> {
+    let (mut old, mut new) = (old.peekable(), new.peekable());
+    std::iter::from_fn(move || {
+        loop {
+            let order = match (old.peek(), new.peek()) {
+                (None, None) => return None,
+                (Some(_), None) => cmp::Ordering::Less,
+                (None, Some(_)) => cmp::Ordering::Greater,
+                (Some(before), Some(after)) if Arc::ptr_eq(before, after) => {
+                    old.next();
+                    new.next();
+                    continue;
+                }
+                (Some(before), Some(after)) => before.key.cmp(&after.key),
+            };
+            return Some((old.next_if(|_| order.is_le()), new.next_if(|_| order.is_ge())));
+        }
+    })
 }
 
 /// Converts a store error to an API error.
@@ -185,5 +230,46 @@ pub fn too_large_resource_version(requested: u64, current: u64) -> ApiError {
             Reason::Timeout,
             format!("Timeout: Too large resource version: {requested}, current: {current}"),
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn record(key: u8, revision: u64) -> Arc<Record> {
+        Arc::new(Record {
+            key: vec![key].into(),
+            value: bytes::Bytes::new(),
+            split: 0,
+            terms: Vec::new(),
+            revision,
+            create_revision: 1,
+            parsed: std::sync::OnceLock::new(),
+        })
+    }
+
+    proptest! {
+        #[test]
+        fn the_differences_are_the_written_and_the_deleted_records(
+            keys in prop::collection::btree_set(0_u8..20, 0..20),
+            writes in prop::collection::btree_map(0_u8..20, any::<bool>(), 0..10),
+        ) {
+            let old = BTreeMap::from_iter(keys.iter().map(|key| (*key, record(*key, 1))));
+            let (mut new, mut expected) = (old.clone(), Vec::new());
+            for (key, is_put) in writes {
+                let before = if is_put { new.insert(key, record(key, 2)) } else { new.remove(&key) };
+                if is_put || before.is_some() {
+                    expected.push((before.map(|_| (key, 1)), is_put.then_some((key, 2))));
+                }
+            }
+            let id = |record: &Arc<Record>| (record.key[0], record.revision);
+            let found = differences(old.values(), new.values()).map(|(old, new)| (old.map(id), new.map(id)));
+            prop_assert_eq!(Vec::from_iter(found), expected);
+        }
     }
 }

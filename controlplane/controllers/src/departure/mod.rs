@@ -48,6 +48,10 @@ impl Controller for Departures {
         "departure-controller"
     }
 
+    fn scans_for_keys(&self) -> bool {
+        true
+    }
+
     fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         view.list(&PODS, None)
             .iter()

@@ -27,6 +27,10 @@ impl Controller for Mirroring {
         "endpoint-slice-mirroring-controller"
     }
 
+    fn scans_for_keys(&self) -> bool {
+        true
+    }
+
     fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         let mut keys: Vec<ObjectKey> = view
             .list(&ENDPOINTS, None)

@@ -21,6 +21,10 @@ impl Controller for EndpointsController {
         "endpoint-controller"
     }
 
+    fn scans_for_keys(&self) -> bool {
+        true
+    }
+
     fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         let mut keys: Vec<ObjectKey> = view.list(&SERVICES, None).iter().map(|service| service.key()).collect();
         // Include the Endpoints of Services that were deleted while no controller was running.

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use actix::{Actor, Arbiter};
 use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 use trierarch_api::{ObjectKey, Snapshot};
 
-use super::full_pass;
+use super::full_pass::FullPass;
+use super::standby::{self, Standby};
 use crate::cached_snapshot::CachedSnapshot;
 use crate::clock::Clock;
 use crate::cluster::{Cluster, Notice};
@@ -70,6 +71,16 @@ impl Manager {
 
     /// Starts the given controllers.
     pub async fn start_these(cluster: Arc<dyn Cluster>, clock: Clock, controllers: Vec<Arc<dyn Controller>>) -> Handle {
+        Self::start_from(cluster, clock, controllers, None).await
+    }
+
+    /// Like [`Manager::start_these`], but reuses what this master has prepared as a follower.
+    pub async fn start_from(
+        cluster: Arc<dyn Cluster>,
+        clock: Clock,
+        controllers: Vec<Arc<dyn Controller>>,
+        standby: Option<Standby>,
+    ) -> Handle {
         let arbiter = Arbiter::new();
         let (ready, started) = oneshot::channel();
         let (stop, stopped) = oneshot::channel();
@@ -77,7 +88,7 @@ impl Manager {
             // Subscribe first, so that no change is missed between the initial list and the start of the stream.
             let changes = cluster.subscribe();
             let index = Arc::<Mutex<Index>>::default();
-            let full_pass = Arc::<Notify>::default();
+            let full_pass = FullPass::default();
             let recorders = Arc::new(Recorders::start(Arc::clone(&cluster), clock.clone()));
             let running: Vec<Running> = controllers
                 .into_iter()
@@ -91,7 +102,7 @@ impl Manager {
                         recorder,
                         queue.clone(),
                         Arc::clone(&index),
-                        Arc::clone(&full_pass),
+                        Arc::clone(&full_pass.may_continue),
                     )
                     .start();
                     Running {
@@ -105,8 +116,15 @@ impl Manager {
             if ready.send((running.clone(), recorders)).is_err() {
                 return;
             }
-            // The task stops with the arbiter.
-            actix::spawn(full_pass::run(running.clone(), clock, Arc::clone(&full_pass)));
+            // The tasks stop with the arbiter.
+            actix::spawn(full_pass.clone().run(running.clone(), clock));
+            actix::spawn(full_pass.clone().scan(Arc::clone(&cluster), running.clone()));
+            // No other task has run on this thread yet, so no controller decides anything before the index is complete.
+            {
+                let snapshot = cluster.snapshot();
+                *index.lock() = standby::index_of(&*snapshot, standby);
+                full_pass.begin(&CachedSnapshot::new(&*snapshot).with_index(&index.lock()), &running);
+            }
             dispatch(cluster, changes, running, index, full_pass, stopped).await;
         });
         let (running, recorders) = started
@@ -126,7 +144,7 @@ async fn dispatch(
     mut changes: tokio::sync::mpsc::Receiver<Notice>,
     running: Vec<Running>,
     index: Arc<Mutex<Index>>,
-    full_pass: Arc<Notify>,
+    full_pass: FullPass,
     mut stopped: oneshot::Receiver<()>,
 ) {
     for running in &running {
@@ -135,8 +153,6 @@ async fn dispatch(
             actix::spawn(forward_alarms(alarms, running.clone()));
         }
     }
-    // No other task has run on this thread yet, so no controller decides anything before the index is complete.
-    resync(&*cluster.snapshot(), &mut index.lock(), &running, &full_pass);
     let mut notices = Vec::new();
     loop {
         tokio::select! {
@@ -169,7 +185,7 @@ fn dispatch_batch(
     snapshot: &dyn Snapshot,
     index: &mut Index,
     running: &[Running],
-    full_pass: &Notify,
+    full_pass: &FullPass,
     notices: Vec<Notice>,
 ) {
     let mut changes = Vec::with_capacity(notices.len());
@@ -179,7 +195,10 @@ fn dispatch_batch(
                 index.apply(&change);
                 changes.push(change);
             }
-            Notice::Resync => resync(snapshot, index, running, full_pass),
+            Notice::Resync => {
+                *index = Index::build(snapshot);
+                full_pass.begin(&CachedSnapshot::new(snapshot).with_index(index), running);
+            }
         }
     }
     let view = CachedSnapshot::new(snapshot).with_index(index);
@@ -204,14 +223,6 @@ fn dispatch_batch(
             running.wake(keys);
         }
     }
-}
-
-fn resync(snapshot: &dyn Snapshot, index: &mut Index, running: &[Running], full_pass: &Notify) {
-    *index = Index::build(snapshot);
-    let view = CachedSnapshot::new(snapshot).with_index(index);
-    let recent = full_pass::recent_changes(&view);
-    running.iter().for_each(|running| running.resync(&view, &recent));
-    full_pass.notify_one();
 }
 
 impl Handle {

@@ -57,6 +57,11 @@ pub trait Controller: Send + Sync + 'static {
     fn name(&self) -> &'static str;
     /// Returns the keys of all objects that this controller reconciles, for the initial sync and for resyncs.
     fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey>;
+    /// Returns whether [`Controller::all`] visits a great many objects, such as all pods. It is then called on another
+    /// thread while the controller already handles changes, so it must have no side effects.
+    fn scans_for_keys(&self) -> bool {
+        false
+    }
     /// Maps a change to the objects that it may affect, and appends their keys to `keys`. The caller queues them for
     /// reconciliation. An extra key only costs time, but a missing key is a bug.
     fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>);
@@ -414,7 +419,8 @@ impl Running {
         self.kick();
     }
 
-    /// Queues all keys of the controller for the full pass, first those that the `recent` changes affect.
+    /// Queues keys for the full pass: first those that the `recent` changes affect, and then all others unless finding
+    /// them needs a scan.
     pub(crate) fn resync(&self, view: &dyn Snapshot, recent: &[Change]) {
         let (name, mut affected, mut all) = (self.controller.name(), Vec::new(), Vec::new());
         let (mut keys, mut seen) = (Vec::new(), HashSet::new());
@@ -424,7 +430,9 @@ impl Running {
             });
             keys.extend(affected.drain(..).filter(|key| seen.insert(key.clone())));
         }
-        isolate(name, None, || all = self.controller.all(view));
+        if !self.controller.scans_for_keys() {
+            isolate(name, None, || all = self.controller.all(view));
+        }
         keys.extend(all.into_iter().filter(|key| !seen.contains(key)));
         let mut queue = self.queue.0.lock();
         // The deletions of these objects may be among the dropped changes.

@@ -1,35 +1,45 @@
-//! The work that a follower can do in advance, so that its controllers start quickly when it becomes the leader.
+//! The work that a follower does in advance, so that its controllers start quickly when it becomes the leader.
+
+use std::sync::Arc;
 
 use trierarch_api::service_cidr::IP_ADDRESSES;
 use trierarch_api::{GroupResource, Snapshot};
 
-use crate::index::{self, Index};
-use crate::node_facts::NodeFacts;
-use crate::resources::{ENDPOINTS, EVENTS, JOBS, NODES, PODS};
-use crate::runner::isolate;
+use crate::index::Index;
+use crate::resources::{ENDPOINTS, EVENTS, JOBS};
 
 /// The resources that are not indexed, but that grow with the cluster and are listed when the controllers start.
 const LISTED: [GroupResource; 4] = [ENDPOINTS, IP_ADDRESSES, JOBS, EVENTS];
 
-/// Decodes the objects that the controllers read when they start, and parses the fields that they index. The results
-/// are kept with each object, so a repeated call works only on the objects that have changed since.
-///
-/// The function takes seconds in a large cluster, so call it on a thread that may block.
-pub fn prepare(view: &dyn Snapshot) {
-    let index = Index::default();
-    for resource in index::RESOURCES.iter().chain(&LISTED) {
-        let objects = view.list(resource, None);
-        // The tags of a pod need nothing but the decoded object.
-        if *resource == PODS || LISTED.contains(resource) {
-            continue;
+/// The controllers' index for a recent snapshot. Creating it takes seconds in a large cluster, so use it on a thread
+/// that may block.
+#[non_exhaustive]
+pub struct Standby {
+    snapshot: Arc<dyn Snapshot>,
+    index: Index,
+}
+
+impl Standby {
+    /// Indexes a snapshot. With an `earlier` result, this visits only the objects that have changed since.
+    pub fn prepare(earlier: Option<Self>, snapshot: Arc<dyn Snapshot>) -> Self {
+        // Reading an object decodes it, and the store keeps the result.
+        for resource in &LISTED {
+            let changes = earlier
+                .as_ref()
+                .and_then(|earlier| snapshot.changes_since(&*earlier.snapshot, resource));
+            if changes.is_none() {
+                snapshot.list(resource, None);
+            }
         }
-        for object in &objects {
-            isolate("index", Some(&**object), || {
-                index.tags(resource, object);
-                if *resource == NODES {
-                    NodeFacts::of(object);
-                }
-            });
-        }
+        let index = index_of(&*snapshot, earlier);
+        Self { snapshot, index }
+    }
+}
+
+/// Returns the index of `view`.
+pub(crate) fn index_of(view: &dyn Snapshot, standby: Option<Standby>) -> Index {
+    match standby {
+        Some(Standby { snapshot, index }) => index.advance(&*snapshot, view),
+        None => Index::build(view),
     }
 }

@@ -165,6 +165,10 @@ impl Controller for GarbageCollector {
         "garbage-collector-controller"
     }
 
+    fn scans_for_keys(&self) -> bool {
+        true
+    }
+
     fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         let objects = self
             .resources()

@@ -61,6 +61,10 @@ impl Controller for Jobs {
         "job-controller"
     }
 
+    fn scans_for_keys(&self) -> bool {
+        true
+    }
+
     fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         view.list(&PODS, None)
             .iter()

@@ -80,6 +80,10 @@ impl Controller for PodGc {
         "pod-garbage-collector"
     }
 
+    fn scans_for_keys(&self) -> bool {
+        true
+    }
+
     fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         let mut keys: Vec<ObjectKey> = view.list(&NODES, None).iter().map(|node| node.key()).collect();
         let (pods, mut nodes) = (view.list(&PODS, None), BTreeSet::new());

@@ -44,6 +44,10 @@ impl Controller for Volumes {
         "persistentvolume-controller"
     }
 
+    fn scans_for_keys(&self) -> bool {
+        true
+    }
+
     fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         let pods = view
             .list(&PODS, None)

@@ -5,6 +5,7 @@ mod budgets;
 mod indexes;
 mod large_clusters;
 mod namespaces;
+mod standby;
 mod transfers;
 
 use std::sync::Arc;

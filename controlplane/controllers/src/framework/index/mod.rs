@@ -19,12 +19,12 @@ use trierarch_api::volumes::{ATTACHMENTS, CLAIMS, VOLUMES};
 use trierarch_api::{GroupResource, IndexTerm, LabelSelector, Object, Snapshot};
 
 use crate::node_totals::NodeTotals;
-use crate::resources::{DEPLOYMENTS, ENDPOINT_SLICES, NODES, PODS, REPLICA_SETS, SERVICES};
+use crate::resources::{DEPLOYMENTS, ENDPOINT_SLICES, LEASES, NODES, PODS, REPLICA_SETS, SERVICES};
 use crate::runner::isolate;
 use crate::volumes::Binding;
 use crate::{attachments, endpoint_slice, scale_to_zero, service_pods};
 
-pub(super) const RESOURCES: [GroupResource; 9] = [
+const RESOURCES: [GroupResource; 9] = [
     PODS,
     REPLICA_SETS,
     DEPLOYMENTS,
@@ -100,11 +100,26 @@ impl Index {
         index
     }
 
+    /// Turns the index of the snapshot `earlier` into that of `view`.
+    pub(super) fn advance(mut self, earlier: &dyn Snapshot, view: &dyn Snapshot) -> Self {
+        for resource in RESOURCES.iter().chain(&[LEASES]) {
+            let Some(changes) = view.changes_since(earlier, resource) else {
+                return Self::build(view);
+            };
+            changes.iter().for_each(|change| self.record(change));
+        }
+        self.built_at = view.revision();
+        self
+    }
+
     pub(crate) fn apply(&mut self, change: &Change) {
         self.applied = change.revision;
-        if change.revision <= self.built_at {
-            return;
+        if change.revision > self.built_at {
+            self.record(change);
         }
+    }
+
+    fn record(&mut self, change: &Change) {
         self.node_totals.apply(change);
         if RESOURCES.contains(&change.resource) {
             self.update(&change.resource, change.old.as_deref(), change.new.as_deref());
@@ -136,9 +151,8 @@ impl Index {
         }
     }
 
-    /// Returns the hashes of an object's tags. Whatever this parses must be kept with the object, so that a
-    /// [follower](crate::standby) can do that work in advance.
-    pub(super) fn tags(&self, resource: &GroupResource, object: &Object) -> Vec<u64> {
+    /// Returns the hashes of an object's tags.
+    fn tags(&self, resource: &GroupResource, object: &Object) -> Vec<u64> {
         let (namespace, mut tags) = (object.namespace.as_str(), Vec::new());
         let mut add = |tag: Tag<'_>| tags.push(self.hash(resource, tag));
         if *resource == PODS || *resource == REPLICA_SETS {

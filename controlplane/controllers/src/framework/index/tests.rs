@@ -21,6 +21,7 @@ use crate::fake::{CountingView, FakeCluster};
 use crate::resources::{DAEMON_SETS, LEASES};
 use crate::runner::{Context, Controller};
 use crate::scale_to_zero::reports::{LEASE_NAMESPACE, Nodes};
+use crate::standby::{self, Standby};
 use crate::volumes::Volumes;
 use crate::world::{owner, template};
 
@@ -270,13 +271,21 @@ proptest! {
     fn controllers_decide_the_same_with_the_index_as_with_scans(
         steps in prop::collection::vec((0_u8..7, 0_u8..4, 0_usize..4), 30),
         rebuilt_at in 0_usize..30,
+        promoted_at in 0_usize..30,
     ) {
         let mut indexed = Indexed::new();
         let [service, slice] = indexed.service();
         let (services, attachments) = ([service], Attachments::default());
         let controllers: [&dyn Controller; 3] = [&Volumes, &attachments, &DaemonSets];
+        let mut standby = None;
         for (number, step) in steps.into_iter().enumerate() {
+            if number % 7 == 0 {
+                standby = Some(Standby::prepare(standby, indexed.cluster.snapshot()));
+            }
             mutate(&indexed, step, slice.resource_version);
+            if number == promoted_at {
+                indexed.index = standby::index_of(&indexed.cluster.view(), standby.take());
+            }
             if number == rebuilt_at {
                 indexed.index = Index::build(&indexed.cluster.view());
             }
@@ -463,10 +472,16 @@ fn an_index_that_was_built_with_a_failed_read_is_not_used() {
 }
 
 #[test]
-fn a_follower_parses_in_advance_what_the_index_needs() {
+fn an_index_that_was_prepared_with_a_failed_read_is_built_again() {
     let indexed = Indexed::new();
-    let (volume, node) = (indexed.volume("v", "x", None), indexed.node("n", "a", true));
-    crate::standby::prepare(&indexed.cluster.view());
-    volume.derived::<Binding>(|| panic!("the volume was not parsed"));
-    node.derived::<crate::node_facts::NodeFacts>(|| panic!("the node was not parsed"));
+    let unreadable = indexed.volume("a", "x", None);
+    indexed.cluster.make_unreadable(&unreadable.key());
+    let earlier = indexed.cluster.view();
+    earlier.get(&VOLUMES, "", "a");
+    let readable = Indexed::new();
+    readable.volume("a", "x", None);
+    let view = readable.cluster.view();
+    let index = Index::build(&earlier).advance(&earlier, &view);
+    let view = CachedSnapshot::new(&view).with_index(&index);
+    assert_eq!(lookup(&view, &VOLUMES, Tag::Free("x")).map(|free| free.len()), Some(1));
 }
