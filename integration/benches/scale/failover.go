@@ -1,11 +1,14 @@
-// Kills the leader, and measures the time until the controllers work normally again.
+// Changes the leader, and measures the time until the controllers work normally again.
 
 package main
 
 import (
 	"context"
 	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -24,7 +27,9 @@ type trial struct{ began, ended time.Time }
 // readySignals has a channel for the Service of each trial that has not ended. observeEndpoints closes it.
 var readySignals sync.Map
 
-func killLeader() {
+// changeLeaders transfers the leadership and takes it back, and then kills the leader. All nodes stay connected to m1 until
+// it is killed.
+func changeLeaders() {
 	var normal time.Duration
 	phase("churn before the leader change", func() {
 		stop := startTrials("before")
@@ -32,30 +37,60 @@ func killLeader() {
 		normal = normalLimit(stop())
 		note("a trial counts as normal if it takes at most %.1f s", normal.Seconds())
 	})
-	term := metric("trierarch_raft_term")
+	requireFirstAsLeader()
+	measureRecovery("transfer", normal, func() { transferLeadership(2) })
+	phase("transfer the leadership back", func() {
+		transferLeadership(1)
+		awaitShortQueues(url(0))
+		churn()
+	})
+	requireFirstAsLeader()
+	measureRecovery("kill", normal, func() {
+		leader, _ := processes.LoadAndDelete("m1")
+		leader.(*exec.Cmd).Process.Kill()
+	})
+}
+
+func requireFirstAsLeader() {
 	if metric("trierarch_raft_is_leader") != 1 {
 		note("stopped, because m1 is no longer the leader")
 		exit(1)
 	}
-	leader, _ := processes.LoadAndDelete("m1")
-	leader.(*exec.Cmd).Process.Kill()
-	killedAt, stop, passEnded := time.Now(), startTrials("after"), make(chan time.Time, 1)
-	go func() { awaitShortQueues(); passEnded <- time.Now() }()
-	phase("kill the leader", awaitControllers)
-	phase("churn after the leader change", func() {
+}
+
+func transferLeadership(member int) {
+	command := exec.Command(must(filepath.Abs(*trierarch)), "raft", "transfer", strconv.Itoa(member))
+	command.Env, command.Stderr = append(os.Environ(), "KUBECONFIG="+filepath.Join(*work, "m1/kubeconfig")), os.Stderr
+	must(0, command.Run())
+}
+
+// measureRecovery calls change, which must end the leadership of m1, and reports how long the controllers lag.
+func measureRecovery(name string, normal time.Duration, change func()) {
+	term, passEnded := metric("trierarch_raft_term"), make(chan time.Time, 1)
+	var changedAt time.Time
+	var stop func() []trial
+	// A garbage collection after this phase would delay the running trials.
+	measure("leader change: "+name, func() {
+		changedAt = time.Now()
+		change()
+		stop = startTrials(name)
+		go func() { awaitShortQueues(url(1), url(2)); passEnded <- time.Now() }()
+		awaitControllers("canary-" + name)
+	})
+	phase("churn after the "+name, func() {
 		// The trials cover the whole first pass, however long it takes.
 		for isFirst := true; isFirst || len(passEnded) == 0; isFirst = false {
 			churn()
 		}
 		trials := stop()
 		if at, isNormal := normalSince(trials, normal); isNormal {
-			note("the controllers work normally %.1f s after the kill", at.Sub(killedAt).Seconds())
+			note("the controllers work normally %.1f s after the %s", at.Sub(changedAt).Seconds(), name)
 		} else {
-			note("NOT NORMAL: the controllers still lag %.1f s after the kill", at.Sub(killedAt).Seconds())
+			note("NOT NORMAL: the controllers still lag %.1f s after the %s", at.Sub(changedAt).Seconds(), name)
 		}
-		note("their first pass has ended %.1f s after the kill", (<-passEnded).Sub(killedAt).Seconds())
+		note("their first pass has ended %.1f s after the %s", (<-passEnded).Sub(changedAt).Seconds(), name)
 	})
-	note("terms since the kill: %.0f", metric("trierarch_raft_term")-term)
+	note("terms since the %s: %.0f", name, metric("trierarch_raft_term")-term)
 }
 
 // startTrials starts trials at a fixed rate. The returned function stops that, and returns them when all have ended.
@@ -94,7 +129,7 @@ func (t *trial) run(name string) {
 	admin.write("DELETE", "/api/v1/namespaces/default/services/"+name, "")
 }
 
-// normalLimit returns twice the duration of the slowest trial before the kill, but at least a second.
+// normalLimit returns twice the duration of the slowest trial before the change, but at least a second.
 func normalLimit(trials []trial) time.Duration {
 	limit := time.Second
 	for _, t := range trials {
@@ -117,15 +152,15 @@ func normalSince(trials []trial, limit time.Duration) (since time.Time, isNormal
 	return since, isNormal
 }
 
-// awaitShortQueues waits until the controllers of a surviving master have started, and few keys are left in their queues.
-func awaitShortQueues() {
-	survivors, clients := []string{url(1), url(2)}, []*client{}
-	for range survivors {
+// awaitShortQueues waits until the controllers of one of these masters have started, and few keys are left in their queues.
+func awaitShortQueues(masters ...string) {
+	var clients []*client
+	for range masters {
 		clients = append(clients, newClient(context.Background(), issue("admin", "system:masters")))
 	}
 	for ; ; time.Sleep(250 * time.Millisecond) {
 		for index, c := range clients {
-			c.server.Store(&survivors[index])
+			c.server.Store(&masters[index])
 			_, metrics := c.try("GET", "/metrics", "")
 			if total(metrics, "workqueue_adds_total") > 0 && total(metrics, "workqueue_depth") < 100 {
 				return

@@ -24,6 +24,7 @@ var (
 	watchers   = flag.Int("watchers", 10, "nodes that always watch Services, EndpointSlices and Nodes")
 	extra      = flag.Int("extra-watchers", 200, "further such nodes, during a second phase of churn")
 	isAlone    = flag.Bool("one-master", false, "stop before the phases with three masters")
+	isShort    = flag.Bool("failover", false, "only start the pods, add two masters and change the leader (Trierarch only)")
 	isMixed    = flag.Bool("mixed", true, "add policies, Jobs, claims, affinity and unschedulable pods (Trierarch only)")
 	period     = flag.Duration("period", 30*time.Second, "length of the idle phase and of each phase of churn")
 	limit      = flag.Duration("limit", 20*time.Minute, "time after which the run stops")
@@ -53,6 +54,11 @@ func main() {
 	phase(fmt.Sprintf("register %d nodes", *size), register)
 	isProbing.Store(true)
 	phase(fmt.Sprintf("create %d Deployments with %d pods and %d endpoints", len(deployments), pods, endpoints), fill)
+	if *isShort && !isKubernetes() {
+		phase("add two masters", addMasters)
+		changeLeaders()
+		exit(0)
+	}
 	phase("churn", churn)
 	if *extra > 0 {
 		churnWithWatchers()
@@ -73,13 +79,13 @@ func main() {
 	}
 	if isKubernetes() {
 		restartKubernetesControllers()
-		phase("restart the controllers and the scheduler", awaitControllers)
+		phase("restart the controllers and the scheduler", func() { awaitControllers("canary") })
 		exit(0)
 	}
 	phase("add two masters", addMasters)
 	phase("rollout with three masters", rollOut)
 	note("elections caused by load: %.0f", metric("trierarch_raft_term")-term)
-	killLeader()
+	changeLeaders()
 	exit(0)
 }
 
@@ -221,12 +227,12 @@ func loseNodes() {
 	}
 }
 
-func awaitControllers() {
-	deployment{"default", "canary", 1, false}.create()
+func awaitControllers(name string) {
+	deployment{"default", name, 1, false}.create()
 	note("the API accepts a Deployment after %.1f s", time.Since(current.began).Seconds())
 	for _, phase := range []string{"", "Running"} {
 		await(func() bool {
-			_, list := admin.try("GET", "/api/v1/namespaces/default/pods?labelSelector=app%3Dcanary", "")
+			_, list := admin.try("GET", "/api/v1/namespaces/default/pods?labelSelector=app%3D"+name, "")
 			return has(list, `"phase":"`+phase)
 		})
 		note("its pod is %s after %.1f s", cmp.Or(phase, "created"), time.Since(current.began).Seconds())

@@ -71,7 +71,13 @@ func usage() (cpu, memory float64, each []string) {
 	return
 }
 
+// phase measures a step, and then collects this program's garbage.
 func phase(name string, run func()) {
+	measure(name, run)
+	runtime.GC()
+}
+
+func measure(name string, run func()) {
 	fmt.Println(name)
 	current.Lock()
 	current.began, current.latencies = time.Now(), map[string][]time.Duration{}
@@ -80,7 +86,6 @@ func phase(name string, run func()) {
 	current.Unlock()
 	run()
 	report()
-	runtime.GC()
 }
 
 func report() {
