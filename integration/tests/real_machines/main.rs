@@ -16,6 +16,7 @@
 mod changes;
 mod ipv6;
 mod lan;
+mod policy;
 mod rollout;
 mod router;
 mod shutdown;

@@ -5,7 +5,7 @@ use trierarch_integration::load::Load;
 use trierarch_integration::wait::{now, until};
 
 use crate::lan::{Lan, fails_on, media, retry_on, run_on};
-use crate::{INSTALL, Step, TIMEOUT, kubectl, node_port_reaches_all_pods};
+use crate::{INSTALL, Step, TIMEOUT, kubectl, node_port_reaches_all_pods, policy};
 
 pub(crate) const STEPS: &[(&str, Step)] = &[
     ("the_older_release_sets_up_four_machines", older_cluster),
@@ -52,6 +52,7 @@ fn older_cluster(lan: &mut Lan) -> Result<()> {
     )?;
     crate::demo(1)?;
     run_on(1, &kubectl("scale deployment/hello --replicas 8"))?;
+    policy::create()?;
     node_port_reaches_all_pods()
 }
 
@@ -104,6 +105,10 @@ fn upgrade(_: &mut Lan) -> Result<()> {
     )?;
     run_on(2, "systemctl stop trierarch-server; cp server.env /etc/trierarch")?;
     run_on(3, "cmp /media/older /usr/local/bin/trierarch")?;
+    // A new agent must enforce policies while only older masters are running.
+    run_on(2, "systemctl restart trierarch-agent")?;
+    retry_on(2, &runs_new_program())?;
+    policy::follows_the_clients_label()?;
     print!("{}", run_on(1, UPGRADE)?);
 
     let upgraded = now();
@@ -118,6 +123,7 @@ fn upgrade(_: &mut Lan) -> Result<()> {
         "test -L /usr/local/bin/trierarch; systemctl cat trierarch-agent | grep node-shutdown",
     )?;
     node_port_reaches_all_pods()?;
+    policy::follows_the_clients_label()?;
     let after = (containers()?, on_all(processes)?);
     ensure!(after == before, "containers were touched:\n{before:?}\n{after:?}");
     Ok(())
