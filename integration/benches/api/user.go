@@ -14,5 +14,12 @@ func (s *server) becomeOrdinaryUser() {
 		"subjects":[{"kind":"ServiceAccount","namespace":"default","name":"bench"}]}`))
 	var response struct{ Status struct{ Token string } }
 	must(0, json.Unmarshal(c.call("POST", accounts+"/bench/token", plain, []byte(`{"spec":{"expirationSeconds":86400}}`)), &response))
+	// A master authorizes with the bindings that it has applied. A read waits until it has applied all earlier writes, and
+	// new connections reach the other masters.
+	for range 9 {
+		other := s.connect()
+		other.call("GET", accounts+"/bench", plain, nil)
+		other.Close()
+	}
 	s.credentials, s.tls.Certificates = "Bearer "+response.Status.Token, nil
 }

@@ -47,7 +47,12 @@ func changeLeaders() {
 	requireFirstAsLeader()
 	measureRecovery("kill", normal, func() {
 		leader, _ := processes.LoadAndDelete("m1")
-		leader.(*exec.Cmd).Process.Kill()
+		process := leader.(*exec.Cmd).Process
+		// The report compares with the CPU time of the remaining processes.
+		current.Lock()
+		current.cpu -= cpuSeconds(process.Pid)
+		current.Unlock()
+		process.Kill()
 	})
 }
 
