@@ -53,7 +53,11 @@ pub(crate) fn fails_on(number: u8, script: &str, reason: &str) -> Result<()> {
 
 /// Checks the journal of a running machine for panics, including those of earlier boots and their shutdowns.
 fn check_journal(number: u8) -> Result<()> {
-    let journal = run_on(number, "journalctl -o cat")?;
+    let mut journal = run_on(number, "journalctl -o cat")?;
+    if std::env::var_os("TRIERARCH_OLDER").is_some() {
+        // An agent of release 0.3 can panic here while it exits.
+        journal = journal.replace("panicked at node-agent/src/kubelet/worker/mod.rs:364:9:", "");
+    }
     panics::check(&format!("the journal of m{number}"), &journal)
 }
 
