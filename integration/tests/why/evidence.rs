@@ -141,6 +141,16 @@ pub(crate) fn masters_look_up_image_names(case: &Case<'_>) -> Result<()> {
     )
 }
 
+pub(crate) fn the_node_keeps_the_reason_for_a_stop(case: &Case<'_>) -> Result<()> {
+    let container = json!({"livenessProbe": http_probe("/absent")});
+    case.create("pod/probed", pod(container, json!({"restartPolicy": "Never"})))?;
+    case.wait_for("pod/probed", "/status/containerStatuses/0/state", "terminated")?;
+    let run = &case.get("pod/probed")?["status"]["containerStatuses"][0]["state"]["terminated"];
+    let reason = &case.get("pod/probed/log?diagnostics=true")?["stopReasons"][0];
+    ensure!(reason["containerID"] == run["containerID"], "{reason} is not for {run}");
+    contains(&reason["message"].to_string(), "failed liveness probe")
+}
+
 pub(crate) fn diagnostics_cover_only_the_pod(case: &Case<'_>) -> Result<()> {
     let diagnostics = |name: &str| case.get(&format!("pod/{name}/log?diagnostics=true"));
     case.create(

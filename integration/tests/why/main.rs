@@ -104,6 +104,7 @@ const CONCURRENT: &[Test] = named![
     command::a_viewer_sees_only_what_the_role_allows,
     evidence::events_name_the_shortfall,
     evidence::diagnostics_cover_only_the_pod,
+    evidence::the_node_keeps_the_reason_for_a_stop,
     evidence::masters_look_up_image_names,
 ];
 

@@ -15,6 +15,7 @@ pub(crate) mod rootless;
 pub mod runs;
 pub(crate) mod saved;
 pub mod sources;
+pub(crate) mod stop_reasons;
 pub(crate) mod usage;
 pub mod volume_dirs;
 pub mod watched;

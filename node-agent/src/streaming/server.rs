@@ -35,7 +35,7 @@ use crate::config::AgentConfig;
 use crate::error::AgentError;
 use crate::fence::permit;
 use crate::pod::containers::container_id;
-use crate::pod::{probe_responses, runs};
+use crate::pod::{probe_responses, runs, stop_reasons};
 use crate::storage::context::StorageContext;
 use crate::task;
 use crate::{clock, live};
@@ -451,12 +451,17 @@ impl Server {
             None => None,
         };
         let pod_dir = self.context.pod_dir(pod.metadata.uid.as_deref().unwrap_or_default());
-        let responses = task::spawn_blocking(move || probe_responses::read(&pod_dir)).await;
+        let stored =
+            task::spawn_blocking(move || (probe_responses::read(&pod_dir), stop_reasons::read(&pod_dir))).await;
+        let (probe_responses, stop_reasons) = stored.unwrap_or_default();
         let (listeners, ipv6_only_ports) = listeners.unzip();
         let mut body = json!(PodDiagnostics {
             listeners,
-            probe_responses: responses.unwrap_or_default()
+            probe_responses
         });
+        if !stop_reasons.is_empty() {
+            body[diagnostics::STOP_REASONS] = json!(stop_reasons);
+        }
         if let Some(ports) = ipv6_only_ports.filter(|ports| !ports.is_empty()) {
             body[diagnostics::IPV6_ONLY_PORTS] = ports.into();
         }

@@ -156,8 +156,8 @@ impl Cluster {
     }
 
     pub(super) fn crashed(&mut self, code: i32, reason: &str, message: Option<&str>) -> &mut Self {
-        let run =
-            json!({"exitCode": code, "reason": reason, "message": message, "startedAt": ago(9), "finishedAt": ago(2)});
+        let run = json!({"exitCode": code, "reason": reason, "message": message,
+            "containerID": "trierarch://3", "startedAt": ago(9), "finishedAt": ago(2)});
         self.state(
             json!({"restartCount": 3, "state": {"waiting": {"reason": "CrashLoopBackOff"}},
             "lastState": {"terminated": run}}),

@@ -267,6 +267,26 @@ fn a_liveness_probe_is_blamed_only_if_it_stopped_the_container() {
 }
 
 #[test]
+fn the_reason_for_a_stop_is_found_without_events() {
+    let reasons = |id: &str, message: &str| json!({"stopReasons": [{"containerID": id, "message": message}]});
+    let probe_failed = "Container app failed liveness probe, will be restarted";
+    let mut cluster = Cluster::new();
+    cluster
+        .container(json!({"livenessProbe": {"httpGet": {"port": 80}},
+            "lifecycle": {"postStart": {"exec": {"command": ["setup"]}}}}))
+        .crashed(137, "Error", None);
+    for (id, message, cause) in [
+        ("trierarch://2", probe_failed, Cause::Crashing),
+        ("trierarch://3", probe_failed, Cause::ProbeFailing),
+        ("trierarch://3", "FailedPostStartHook", Cause::StartFailed),
+    ] {
+        cluster
+            .document("diagnostics", reasons(id, message))
+            .finds(WEB, cause, &[]);
+    }
+}
+
+#[test]
 fn an_eviction_is_reported_while_it_is_recent() {
     let mut cluster = Cluster::new();
     let message = r#"Usage of EmptyDir volume "tmp" exceeds the limit "1Gi". "#;

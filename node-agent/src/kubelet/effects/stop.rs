@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
+use trierarch_api::diagnostics::StopReason;
 use trierarch_runtime::{ContainerState, ContainerStatus};
 
 use super::{EffectError, uid};
@@ -14,8 +15,9 @@ use crate::kubelet::decide::pod_actions;
 use crate::kubelet::decide::probe::Outcome as Probed;
 use crate::kubelet::effects::hooks::HookRunner;
 use crate::metrics::runtime::measure;
-use crate::pod::containers::find_container;
+use crate::pod::containers::{container_id, find_container};
 use crate::pod::observed::{Finished, SandboxRecord};
+use crate::pod::stop_reasons;
 use crate::{clock, shutdown, threads};
 
 /// The size at which a termination message is truncated.
@@ -71,6 +73,10 @@ pub async fn kill(
 ) {
     let grace = Duration::from_secs(u64::try_from(grace_seconds).unwrap_or(0));
     let began = clock::instant_now();
+    if pod.metadata.deletion_timestamp.is_none() {
+        let stop_reason = StopReason::new(&container_id(id), reason);
+        stop_reasons::write(&context.pod_dir(&uid(pod)), name, stop_reason).await;
+    }
     let container = pod.spec.as_ref().and_then(|s| find_container(s, name));
     if let Some(container) = &container
         && let Some(hook) = container.lifecycle.as_ref().and_then(|l| l.pre_stop.as_ref())

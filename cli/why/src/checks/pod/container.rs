@@ -2,7 +2,9 @@
 
 use std::fmt;
 
+use serde::Deserialize as _;
 use serde_json::Value;
+use trierarch_api::diagnostics::{STOP_REASONS, StopReason};
 use trierarch_api::json::{items, number, str_field};
 use trierarch_api::pod_resources::is_sidecar;
 
@@ -93,6 +95,16 @@ impl<'a> Container<'a> {
     pub(super) fn event(self, view: &View<'a>, reason: &str, text: &str, since: &str) -> Option<Event<'a>> {
         view.events(self.pod, reason)
             .find(|event| event.container == self.name && event.time >= since && event.message.contains(text))
+    }
+
+    /// Returns whether the node stopped the last run for a reason that contains `text`. Unlike an event, this record is
+    /// complete before the run ends. Older agents do not keep it.
+    pub(super) fn was_stopped_for(self, view: &View<'a>, text: &str) -> bool {
+        let stored = &view.diagnostics_json(self.pod)[STOP_REASONS];
+        let reasons = Vec::<StopReason>::deserialize(stored).unwrap_or_default();
+        reasons
+            .iter()
+            .any(|reason| self.last_run()["containerID"] == reason.container_id && reason.message.contains(text))
     }
 
     /// Returns the end of the log of the current or the previous run, if it is known.

@@ -171,7 +171,10 @@ pub(super) fn roll_back<'a>(view: &View<'a>, container: Container<'a>) -> Option
 
 fn failed_hook<'a>(view: &View<'a>, container: Container<'a>, since: &str) -> Option<Finding> {
     let hook = container.spec["lifecycle"].get("postStart")?;
-    container.event(view, "FailedPostStartHook", "", since)?;
+    let reason = "FailedPostStartHook";
+    if container.event(view, reason, "", since).is_none() && !container.was_stopped_for(view, reason) {
+        return None;
+    }
     let finding = container.finding(
         view,
         Cause::StartFailed,

@@ -69,7 +69,10 @@ pub(super) fn check_restart<'a>(view: &View<'a>, suspect: &Suspect<'a>, seconds:
     let (container, start) = (suspect.container, suspect.started_at);
     ["Liveness", "Startup"].into_iter().find_map(|name| {
         let probe = Probe::of(container, name)?;
-        container.event(view, "Killing", &format!("failed {} probe", name.to_lowercase()), start)?;
+        let reason = format!("failed {} probe", name.to_lowercase());
+        if container.event(view, "Killing", &reason, start).is_none() && !container.was_stopped_for(view, &reason) {
+            return None;
+        }
         let failure = probe.failure(view, start).unwrap_or_default();
         // A probe that never succeeds ends a run within this time.
         let shortest_run = number(probe.spec, "initialDelaySeconds")

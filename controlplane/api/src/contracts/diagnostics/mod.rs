@@ -22,6 +22,8 @@ pub const AGENT_ROUTE: &str = "podDiagnostics";
 /// A further member of the JSON form of [`PodDiagnostics`]. It lists the TCP ports whose listeners on `::` are known to
 /// refuse IPv4.
 pub const IPV6_ONLY_PORTS: &str = "ipv6OnlyPorts";
+/// A further member of the JSON form of [`PodDiagnostics`]. It lists [`StopReason`]s.
+pub const STOP_REASONS: &str = "stopReasons";
 
 /// The response to a request for [`path`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -51,6 +53,26 @@ pub struct ProbeResponse {
     pub probe: String,
     /// The beginning of the body. It may contain control characters.
     pub body: String,
+}
+
+/// Why the agent stopped one run of a container.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct StopReason {
+    /// The ID of the run, as in the pod's status.
+    #[serde(rename = "containerID")]
+    pub container_id: String,
+    /// The message of the event `Killing`, or `FailedPostStartHook`.
+    pub message: String,
+}
+
+impl StopReason {
+    pub fn new(container_id: &str, message: &str) -> Self {
+        Self {
+            container_id: container_id.to_owned(),
+            message: message.to_owned(),
+        }
+    }
 }
 
 /// Returns the API path of a pod's diagnostics. A server that does not know them sends at most one byte of the log.
