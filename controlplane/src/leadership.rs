@@ -121,7 +121,8 @@ pub(crate) async fn follow_with(
     let mut running: Option<Running> = None;
     let mut staleness = parts.server.staleness();
     let mut key_recoveries = parts.server.data_key_recoveries();
-    let (mut standby, mut next_update) = (Standby::default(), Instant::now() + standby::INTERVAL);
+    let standby_interval = periods.shorten(standby::INTERVAL);
+    let (mut standby, mut next_update) = (Standby::default(), Instant::now() + standby_interval);
     loop {
         let mut current = *leadership.borrow_and_update();
         // A leader that is cut off keeps its role until it hears of its successor, but none of its writes can succeed.
@@ -135,7 +136,7 @@ pub(crate) async fn follow_with(
         {
             tracing::info!(raft_term = old.term, "Stopped the leader-only components");
             old.stop().await;
-            next_update = Instant::now() + standby::INTERVAL;
+            next_update = Instant::now() + standby_interval;
         }
         if running.is_none() && current.established {
             let bundle = bundles.as_mut().map(|bundles| Arc::clone(&bundles.borrow_and_update()));
@@ -171,8 +172,8 @@ pub(crate) async fn follow_with(
             },
             Ok(()) = staleness.changed() => {}
             () = tokio::time::sleep_until(next_update), if running.is_none() => {
-                standby.update(&parts.server).await;
-                next_update = Instant::now() + standby::INTERVAL;
+                standby.update(&parts.server, periods).await;
+                next_update = Instant::now() + standby_interval;
             }
             Some(Ok(())) = OptionFuture::from(bundles.as_mut().map(watch::Receiver::changed)) => {
                 OptionFuture::from(running.take().map(Running::stop)).await;

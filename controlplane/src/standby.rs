@@ -8,6 +8,8 @@ use trierarch_api::{ObjectKey, Snapshot};
 use trierarch_apiserver::ApiServer;
 use trierarch_controllers::resources::PODS;
 
+use crate::short_periods::ShortPeriods;
+
 /// The time between two updates. A new leader still has to read what was written since the last one.
 pub(crate) const INTERVAL: Duration = Duration::from_secs(10);
 /// With fewer pods, a new leader starts quickly anyway, so followers save the memory.
@@ -21,10 +23,11 @@ pub(crate) struct Standby {
 }
 
 impl Standby {
-    /// Catches up with the store, or frees everything if the cluster is small.
-    pub(crate) async fn update(&mut self, server: &ApiServer) {
+    /// Catches up with the store, or frees everything if the cluster is small. With short periods, every cluster counts
+    /// as large, so that the soak test covers this code.
+    pub(crate) async fn update(&mut self, server: &ApiServer, periods: ShortPeriods) {
         let (earlier, snapshot) = (std::mem::take(self), server.snapshot());
-        if !is_large(snapshot.view.range(&ObjectKey::prefix(&PODS, None), None)) {
+        if periods.0.is_none() && !is_large(snapshot.view.range(&ObjectKey::prefix(&PODS, None), None)) {
             return;
         }
         match tokio::task::spawn_blocking(move || earlier.advance(Arc::new(snapshot))).await {
