@@ -311,7 +311,7 @@ fn exit_code(outcome: anyhow::Result<()>) -> ExitCode {
 }
 
 /// Parses the command line, on a temporary thread if one can be spawned. Building the definitions of all commands takes
-/// almost a megabyte of stack, which the main thread would never release.
+/// almost a megabyte of stack and two of heap, which a mostly idle process would never release.
 fn parse() -> Result<(Cli, Option<rootless::Needs>), clap::Error> {
     let parse = || {
         let command = std::env::args_os().nth(1).unwrap_or_default();
@@ -322,7 +322,11 @@ fn parse() -> Result<(Cli, Option<rootless::Needs>), clap::Error> {
         cli.map(|cli| (cli, needs))
     };
     match std::thread::Builder::new().stack_size(8 << 20).spawn(parse) {
-        Ok(thread) => thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)),
+        Ok(thread) => {
+            let parsed = thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            trierarch_runtime::sys::trim_mimalloc();
+            parsed
+        }
         Err(_no_thread) => parse(),
     }
 }
