@@ -33,6 +33,9 @@ pub(crate) fn requests_start_the_pods_and_keep_them_running(scenario: &Scenario<
         "must be a duration",
     )?;
     scenario.run("expose deployment web --port 80 --target-port 8080 --type NodePort")?;
+    // The Ingress comes last, because the agent must also hear from a proxy that starts while the Deployment is idle.
+    scenario.run("wait deployment/web --for=condition=ScaledToZero --timeout=90s")?;
+    scenario.run("wait pods --selector app=web --for=delete --timeout=90s")?;
     scenario.run("create ingress web --rule idle.test/*=web:80")?;
     scenario.run("wait pod/client --for=condition=Ready --timeout=90s")?;
     let (client, node_port) = (

@@ -75,6 +75,9 @@ pub(crate) async fn sync_service_rules(
         let can_skip_proxy = !affects_gateways && ingresses.is_unaffected_by(&delta.proxy);
         let update_proxy = async { can_skip_proxy || ingresses.apply(&catalog.proxy, &decisions.frontends).await };
         let (applied, is_proxy_current) = tokio::join!(rules.update(delta.rules), update_proxy);
+        if !can_skip_proxy {
+            scale_to_zero.proxy_updated();
+        }
         let were_replaced = applied.as_ref().is_ok_and(|applied| applied.replaced);
         if were_replaced && applied_revision.borrow().is_some() {
             restore_other_tables(&context).await;

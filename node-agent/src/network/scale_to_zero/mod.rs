@@ -76,6 +76,12 @@ impl ScaleToZero {
         }
     }
 
+    /// Makes the monitor connect to the proxy again, which may have been started or replaced. It would otherwise not
+    /// learn of the requests that the new proxy holds.
+    pub(super) fn proxy_updated(&self) {
+        self.applied.send_if_modified(|applied| !applied.services.is_empty());
+    }
+
     /// Returns whether the table could not be loaded yet.
     pub(super) fn must_retry(&self) -> bool {
         self.table.is_none()
