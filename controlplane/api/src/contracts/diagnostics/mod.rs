@@ -19,10 +19,10 @@ pub const PARAMETER: &str = "diagnostics";
 pub const TOPIC_PARAMETER: &str = "topic";
 /// The first path segment on the agent's port. The pod's namespace and name follow.
 pub const AGENT_ROUTE: &str = "podDiagnostics";
-/// A further member of the JSON form of [`PodDiagnostics`]. It lists the TCP ports whose listeners on `::` are known to
-/// refuse IPv4.
+/// An additional field in the JSON form of [`PodDiagnostics`]. It lists the TCP ports whose listeners on `::` are known
+/// to refuse IPv4.
 pub const IPV6_ONLY_PORTS: &str = "ipv6OnlyPorts";
-/// A further member of the JSON form of [`PodDiagnostics`]. It lists [`StopReason`]s.
+/// An additional field in the JSON form of [`PodDiagnostics`]. It lists [`StopReason`]s.
 pub const STOP_REASONS: &str = "stopReasons";
 
 /// The response to a request for [`path`].
