@@ -78,6 +78,8 @@ fn start(
         addressing
             .check(settings::saved(&config.data_dir).is_some())
             .map_err(|missing| AgentError::unusable_address(missing.0.unspecified(), port, missing))?;
+        // The next request can take many seconds without masters, and running pods must not wait for it.
+        pod_network::restore_routes(&config.data_dir, &addressing.node_ips).await;
         let announcer = crate::network::floating::resume(&config.data_dir).await;
         // Errors are ignored: unreachable masters must not prevent the node from starting.
         if let Ok(Some(address)) = name::other_holder(&config.client, &config.node_name, addressing.node_ip()).await {
@@ -351,7 +353,6 @@ async fn run_node(
     dns_zone: watch::Sender<Arc<ServiceSnapshot>>,
 ) {
     let config = context.config.clone();
-    pod_network::restore_routes(&context.node).await;
     let annotations = support::annotations(&context).await;
     status::register_observed(&config, annotations, |failure| context.pings.record_response(failure)).await;
     context

@@ -2,6 +2,8 @@
 //! other nodes.
 
 use std::collections::BTreeSet;
+use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,11 +30,8 @@ enum SetUpError {
 }
 
 /// Restores the routes to the running pods, which end with the node's former address. This needs no master.
-pub(crate) async fn restore_routes(context: &NodeContext) {
-    let (state_dir, node_ips) = (
-        context.config.data_dir.join(STATE_DIR),
-        context.addressing.node_ips.clone(),
-    );
+pub(crate) async fn restore_routes(data_dir: &Path, node_ips: &[IpAddr]) {
+    let (state_dir, node_ips) = (data_dir.join(STATE_DIR), node_ips.to_vec());
     let restore = move || {
         node_ips
             .into_iter()
