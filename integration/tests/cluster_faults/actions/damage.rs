@@ -9,7 +9,7 @@ use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::{Action, Effect, Resource, Stops};
-use crate::machine::MEMBERS;
+use crate::machine::{MEMBERS, NODES};
 use crate::schedule::Step;
 use crate::world::World;
 use crate::world::host::MASTER_IMAGES_DIR;
@@ -17,6 +17,8 @@ use crate::world::host::MASTER_IMAGES_DIR;
 /// Lists the stored files with their sizes. `-xdev` leaves out the volumes and the containers' root file systems, and
 /// the unpacked layers are left out too. Those files belong to the users' programs.
 const LIST_FILES: &str = "-xdev -name layers -prune -o -type f -size +0 -printf '%s %p\\n'";
+/// Containers may change these files in their pod's directory, so an agent cannot tell damage from an edit.
+const FILES_OF_PODS: [&str; 3] = ["etc-hosts", "hostname", "resolv.conf"];
 
 /// Kills the master or agent, damages a file, and starts the process again, so that it reads the file.
 pub(super) const DAMAGE: Action = Action {
@@ -28,9 +30,19 @@ pub(super) const DAMAGE: Action = Action {
     needs: &[Resource::Process, Resource::Disk, Resource::Membership],
     weight: 3,
     work_seconds: 15,
-    begin: damage,
+    begin: |world, step| damage(world, step, |name| !FILES_OF_PODS.contains(&name)),
     end: Some(repair),
     ..Action::PLAIN
+};
+
+/// Damages the runtime's record of a container. The file that a `pick` of [`DAMAGE`] selects changes whenever agents
+/// store a new kind of file.
+pub(super) const DAMAGE_RECORD: Action = Action {
+    name: "damage-record",
+    targets: &NODES,
+    weight: 1,
+    begin: |world, step| damage(world, step, |name| name == "container.json"),
+    ..DAMAGE
 };
 
 /// Returns the kind of a file: its path without the parts that are IDs or numbers.
@@ -41,7 +53,8 @@ fn kind(path: &str) -> String {
     parts.collect::<Vec<_>>().join("/")
 }
 
-fn damage(world: &World, step: &Step) -> Result<()> {
+/// Damages one of the files whose name `is_eligible`.
+fn damage(world: &World, step: &Step, is_eligible: fn(&str) -> bool) -> Result<()> {
     let (host, random) = (
         world.host(step.machine()),
         &mut Xoshiro256PlusPlus::seed_from_u64(step.pick),
@@ -57,7 +70,9 @@ fn damage(world: &World, step: &Step) -> Result<()> {
     // Each kind is equally likely, however many files it has.
     let mut kinds: BTreeMap<String, Vec<(&str, &str)>> = BTreeMap::new();
     for (size, path) in listing.lines().filter_map(|line| line.split_once(' ')) {
-        kinds.entry(kind(path)).or_default().push((size, path));
+        if path.rsplit('/').next().is_some_and(is_eligible) {
+            kinds.entry(kind(path)).or_default().push((size, path));
+        }
     }
     let kinds: Vec<_> = kinds.into_values().collect();
     let (size, path) = kinds

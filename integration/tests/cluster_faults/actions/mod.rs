@@ -32,6 +32,7 @@ pub(crate) const FAULTS: &[&Action] = &[
     &disk::SLOW,
     &disk::FULL,
     &damage::DAMAGE,
+    &damage::DAMAGE_RECORD,
     &workloads::ODD_POD,
     &mirror::PARTIAL_MIRROR,
 ];
