@@ -78,9 +78,9 @@ fn start(
         addressing
             .check(settings::saved(&config.data_dir).is_some())
             .map_err(|missing| AgentError::unusable_address(missing.0.unspecified(), port, missing))?;
+        let announcer = crate::network::floating::resume(&config.data_dir).await;
         // The next request can take many seconds without masters, and running pods must not wait for it.
         pod_network::restore_routes(&config.data_dir, &addressing.node_ips).await;
-        let announcer = crate::network::floating::resume(&config.data_dir).await;
         // Errors are ignored: unreachable masters must not prevent the node from starting.
         if let Ok(Some(address)) = name::other_holder(&config.client, &config.node_name, addressing.node_ip()).await {
             return Err(AgentError::name_taken(config.node_name, address, port));
