@@ -66,7 +66,7 @@ fn show(rows: &[(String, Result<Value, Error>)], output: &str) -> anyhow::Result
                 number(&status["committed"]),
                 number(&status["applied"]),
                 number(&status["revision"]),
-                // Releases before 0.4 report no version.
+                // Releases before 1.0 report no version.
                 escaped(status["version"].as_str().unwrap_or("-"))
             ),
             Err(error) => println!("{name:<8}{}", escaped(&error.to_string())),

@@ -146,7 +146,7 @@ impl PeerWatches {
         is_complete
     }
 
-    /// Returns whether a master refuses one of the watches. Up to release 0.4, masters respond to a namespace with
+    /// Returns whether a master refuses one of the watches. Before release 1.0, masters respond to a namespace with
     /// Forbidden, and to a label selector with BadRequest. The report has only the messages.
     fn is_refused(&self, report: &Report) -> bool {
         let is_refusal = |error: &str| error.contains("is forbidden") || error.contains("label selector");

@@ -8,7 +8,7 @@ use super::*;
 enum Master {
     Current,
     Away,
-    /// Refuses namespaces and label selectors, as release 0.4 does.
+    /// Refuses namespaces and label selectors, as release 0.3 does.
     Previous,
 }
 
