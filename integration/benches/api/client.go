@@ -59,6 +59,14 @@ func newServer(argument string) *server {
 	return s
 }
 
+// authorizationLine returns the header with the client's token, or nothing if the client uses a certificate.
+func (s *server) authorizationLine() string {
+	if s.credentials == "" {
+		return ""
+	}
+	return "Authorization: " + s.credentials + "\r\n"
+}
+
 func (s *server) pids() (pids []int) {
 	for _, file := range s.pidFiles {
 		pids = append(pids, must(strconv.Atoi(strings.Fields(string(must(os.ReadFile(file))))[0])))
@@ -109,9 +117,7 @@ func (c *connection) open(method, path, media string, body []byte) *http.Respons
 		header = "Accept"
 	}
 	fmt.Fprintf(&c.request, "%s %s HTTP/1.1\r\nHost: %s\r\nUser-Agent: bench\r\n%s: %s\r\nContent-Length: %d\r\n", method, path, c.server.host, header, media, len(body))
-	if c.server.credentials != "" {
-		fmt.Fprintf(&c.request, "Authorization: %s\r\n", c.server.credentials)
-	}
+	c.request.WriteString(c.server.authorizationLine())
 	c.request.WriteString("\r\n")
 	c.request.Write(body)
 	must(c.Write(c.request.Bytes()))

@@ -40,7 +40,7 @@ func (s *server) restart(pids []int, host, path string) float64 {
 			log.Fatal(host, " did not respond within a minute after it was killed")
 		}
 		if socket, err := tls.Dial("tcp", host, s.tls); err == nil {
-			fmt.Fprintf(socket, "GET %s HTTP/1.1\r\nHost: %s\r\n\r\n", path, host)
+			fmt.Fprintf(socket, "GET %s HTTP/1.1\r\nHost: %s\r\n%s\r\n", path, host, s.authorizationLine())
 			socket.Read(status)
 			socket.Close()
 		}
