@@ -26,8 +26,9 @@ use trierarch_controlplane::master::{LEADER_HEADER, hand_over};
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout for connecting to a master.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// The number of consecutive probes without a response after which a master's connections are closed. A busy master may
-/// miss one probe.
+/// The number of consecutive failed probes after which a master's connections are closed. A busy master may miss one
+/// probe. A master that is no longer ready gets one interval to finish its requests, and in that time the probes of the
+/// others show whether they have the same fault, such as a full disk.
 const FAILURE_THRESHOLD: u32 = 2;
 /// The timeout of a probe. A suspended master still accepts connections, but never responds.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -77,16 +78,17 @@ impl ProbeHistory {
     /// Records a probe result, and returns whether to close the master's connections now. A master that reports not
     /// ready keeps them while no other master is ready, because it may still serve reads.
     fn record(&mut self, result: ProbeResult, is_another_ready: bool) -> bool {
-        self.consecutive_failures = if result == ProbeResult::NoResponse {
+        let has_failed = match result {
+            ProbeResult::Ready => false,
+            ProbeResult::NotReady => is_another_ready,
+            ProbeResult::NoResponse => true,
+        };
+        self.consecutive_failures = if has_failed {
             self.consecutive_failures.saturating_add(1)
         } else {
             0
         };
-        let should_disconnect = match result {
-            ProbeResult::Ready => false,
-            ProbeResult::NotReady => is_another_ready,
-            ProbeResult::NoResponse => self.consecutive_failures >= FAILURE_THRESHOLD,
-        };
+        let should_disconnect = self.consecutive_failures >= FAILURE_THRESHOLD;
         let disconnect_now = should_disconnect && !self.has_disconnected;
         self.has_disconnected = result != ProbeResult::Ready && (self.has_disconnected || should_disconnect);
         disconnect_now
@@ -429,12 +431,12 @@ mod tests {
                 (NoResponse, true),
                 (NoResponse, true)
             ]),
-            [1]
+            [2]
         );
         // no master is ready: this one may still serve reads until another one becomes ready
         assert_eq!(
-            disconnect_indices(&[(NotReady, false), (NotReady, false), (NotReady, true)]),
-            [2]
+            disconnect_indices(&[(NotReady, false), (NotReady, false), (NotReady, true), (NotReady, true)]),
+            [3]
         );
         // a busy master may miss one probe
         assert_eq!(
@@ -446,10 +448,18 @@ mod tests {
             ]),
             [3]
         );
+        let (ready, not_ready) = ((Ready, true), (NotReady, true));
         assert_eq!(
-            disconnect_indices(&[(NotReady, true), (Ready, true), (NotReady, true)]),
-            [0, 2]
+            disconnect_indices(&[not_ready, not_ready, ready, not_ready, not_ready]),
+            [1, 4]
         );
+    }
+
+    #[test]
+    fn the_first_master_to_report_a_common_fault_keeps_its_connections() {
+        // at its first failed probe, the other masters have not been probed since the fault began
+        let results = [(Ready, true), (NotReady, true), (NotReady, false), (NotReady, false)];
+        assert_eq!(disconnect_indices(&results), Vec::<usize>::new());
     }
 
     #[test]
