@@ -342,7 +342,7 @@ fn set_framing(head: &mut Parts, body: &Incoming, is_chunked: bool, upgrade: Opt
     // hyper sends `100 Continue` itself when the body is first read, and old servers refuse the header.
     head.headers.remove(EXPECT);
     if is_chunked {
-        // Otherwise the body of a GET request would not be sent.
+        // The head of a GET request can then be sent without waiting for its body.
         head.headers
             .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
     } else if body.is_end_stream()

@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use http_body_util::Either;
+use http_body_util::{BodyExt as _, Either};
 use hyper::body::{Body, Frame, Incoming, SizeHint};
 use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep};
@@ -19,12 +19,16 @@ use crate::options::Timeouts;
 const SEND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a backend may take to begin its response. Long polling needs much more than nginx's minute.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How long to wait for the first frame of a body that is probably empty.
+const FIRST_FRAME_TIMEOUT: Duration = Duration::from_secs(1);
 const UNLIMITED: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// The default is an empty body.
 #[derive(Default)]
 pub(crate) struct Upload {
     body: Option<Either<Incoming, Copied>>,
+    /// The frame that has been read ahead from `body`.
+    first: Option<Box<Result<Frame<Bytes>, BoxError>>>,
     tees: Vec<Tee>,
     bytes_allowed: u64,
     pub(super) progress: Progress,
@@ -65,6 +69,7 @@ impl Upload {
     fn start(body: Either<Incoming, Copied>, bytes_allowed: u64) -> Self {
         Self {
             body: Some(body),
+            first: None,
             tees: Vec::new(),
             bytes_allowed,
             progress: Progress(Some(Arc::new(Mutex::new((Stage::WaitingForBackend, Instant::now()))))),
@@ -76,6 +81,25 @@ impl Upload {
         if self.body.take().is_some() {
             self.progress.enter(Stage::Complete);
             self.tees.drain(..).for_each(Tee::finish);
+        }
+    }
+
+    /// Reads ahead to the first data, and completes the body if it ends without any. A body whose client stays silent
+    /// counts as not empty.
+    pub(super) async fn complete_if_empty(&mut self) {
+        let Some(body) = &mut self.body else { return };
+        let first = async {
+            loop {
+                match body.frame().await {
+                    Some(Ok(frame)) if frame.data_ref().is_some_and(Bytes::is_empty) => {}
+                    other => return other,
+                }
+            }
+        };
+        match tokio::time::timeout(FIRST_FRAME_TIMEOUT, first).await {
+            Ok(Some(frame)) => self.first = Some(Box::new(frame)),
+            Ok(None) => self.complete(),
+            Err(_elapsed) => {}
         }
     }
 
@@ -164,7 +188,10 @@ impl Body for Upload {
         let Some(body) = &mut this.body else {
             return Poll::Ready(None);
         };
-        let mut polled = Pin::new(&mut *body).poll_frame(context);
+        let mut polled = match this.first.take() {
+            Some(frame) => Poll::Ready(Some(*frame)),
+            None => Pin::new(&mut *body).poll_frame(context),
+        };
         let stage = match &mut polled {
             Poll::Pending => Stage::WaitingForClient,
             Poll::Ready(None) => Stage::Complete,
@@ -198,10 +225,13 @@ impl Body for Upload {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.as_ref().is_none_or(Body::is_end_stream)
+        self.first.is_none() && self.body.as_ref().is_none_or(Body::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
+        if self.first.is_some() {
+            return SizeHint::default();
+        }
         self.body.as_ref().map_or(SizeHint::with_exact(0), Body::size_hint)
     }
 }

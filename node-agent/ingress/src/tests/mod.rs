@@ -165,6 +165,30 @@ async fn an_upload_and_a_websocket_continue_after_their_route_is_removed() {
 }
 
 #[tokio::test]
+async fn an_http2_get_without_a_length_is_chunked_only_if_it_has_a_body() {
+    let (_server, _, address) = start(false).await;
+    let io = TokioIo::new(TcpStream::connect(address).await.unwrap());
+    let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), io)
+        .await
+        .unwrap();
+    tokio::spawn(connection);
+    for (data, length) in [("query", None), ("", Some("0"))] {
+        // The adapters hide the body's length and end, so the stream ends with a frame of its own.
+        let body = Full::new(Bytes::from(data))
+            .map_frame(|frame| frame)
+            .with_trailers(std::future::ready(None));
+        let request = Request::get("http://a.test/").body(body).unwrap();
+        let (head, echoed) = sender.send_request(request).await.unwrap().into_parts();
+        // The backend's response has a length only if the request was not chunked.
+        assert_eq!(
+            head.headers.get("content-length").map(|value| value.to_str().unwrap()),
+            length
+        );
+        assert_eq!(echoed.collect().await.unwrap().to_bytes(), data);
+    }
+}
+
+#[tokio::test]
 async fn a_dead_endpoint_is_skipped() {
     let ((mut server, mut config, address), dead) = (start(false).await, TcpSocket::new_v4().unwrap());
     dead.bind("127.0.0.1:0".parse().unwrap()).unwrap();

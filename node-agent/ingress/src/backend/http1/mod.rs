@@ -17,8 +17,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::BytesMut;
+use http::header::{CONTENT_LENGTH, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::{Method, Response, StatusCode};
+use hyper::body::Body as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _};
 use tokio::time::Sleep;
 
@@ -75,6 +77,14 @@ impl Connection {
         body: &mut Upload,
         waits: Waits,
     ) -> Result<Response<Download>, Failure> {
+        // An HTTP/2 client may end such a request with an empty frame, and many servers refuse it with chunks.
+        if !body.is_end_stream()
+            && matches!(head.method, Method::GET | Method::HEAD)
+            && !head.headers.contains_key(CONTENT_LENGTH)
+            && !head.headers.contains_key(TRANSFER_ENCODING)
+        {
+            Box::pin(body.complete_if_empty()).await;
+        }
         let (encoder, progress) = (Encoder::new(head, body), body.progress.clone());
         // The servers in appliances often compare header names by case.
         encoder.head(head, endpoint.pod_address().is_none(), &mut self.output);

@@ -8,7 +8,7 @@ use http::header::{
     SET_COOKIE, TE, TRAILER, TRANSFER_ENCODING,
 };
 use http::request::Parts;
-use http::{HeaderMap, HeaderName, HeaderValue, Method};
+use http::{HeaderMap, HeaderName, HeaderValue};
 use hyper::body::Body;
 
 use crate::headers;
@@ -47,14 +47,10 @@ impl Encoder {
             let has_length = head.headers.contains_key(CONTENT_LENGTH);
             return if has_length { Self::Length(0) } else { Self::None };
         }
-        if !head.headers.contains_key(TRANSFER_ENCODING) {
-            if let Some(length) = headers::content_length(&head.headers).or(body.size_hint().exact()) {
-                return Self::Length(length);
-            }
-            // An HTTP/2 client may end such a request with an empty frame, and many servers refuse it with chunks.
-            if matches!(head.method, Method::GET | Method::HEAD) {
-                return Self::None;
-            }
+        if !head.headers.contains_key(TRANSFER_ENCODING)
+            && let Some(length) = headers::content_length(&head.headers).or(body.size_hint().exact())
+        {
+            return Self::Length(length);
         }
         let names = headers::list(&head.headers, &TRAILER).filter_map(|name| HeaderName::from_bytes(name).ok());
         Self::Chunked(names.filter(|name| !HEAD_ONLY.contains(name)).collect())
