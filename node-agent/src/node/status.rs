@@ -31,6 +31,8 @@ use crate::task;
 
 /// The maximum number of images in a Node's status.
 const IMAGES_MAX: usize = 50;
+/// How long the first status waits for the pod network.
+const FIRST_STATUS_DELAY_MAX: std::time::Duration = std::time::Duration::from_secs(3);
 /// The label of a node whose agent runs in a user namespace.
 const ROOTLESS_LABEL: &str = "trierarch.io/rootless";
 
@@ -298,7 +300,7 @@ pub(crate) fn ready_condition(node: &Node) -> Option<bool> {
     }
 }
 
-/// Writes the status immediately, then whenever it changes locally or another client has overwritten it, and at least
+/// Writes the status at the start, then whenever it changes locally or another client has overwritten it, and at least
 /// every 5 minutes. Registers the node again if it has been deleted.
 pub async fn sync_status(context: Arc<NodeContext>) {
     let mut node_changes = context.nodes.changes();
@@ -308,6 +310,12 @@ pub async fn sync_status(context: Arc<NodeContext>) {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut written: Option<(Value, Timestamp)> = None;
     let (mut problem_changes, mut next_report) = (context.problems.subscribe(), None);
+    // After a restart the Node is still Ready. A status from before the pod network is up would briefly change that.
+    tokio::select! {
+        _ = network.wait_for(Option::is_some) => {}
+        Ok(()) = problem_changes.changed() => {}
+        () = tokio::time::sleep(FIRST_STATUS_DELAY_MAX) => {}
+    }
     loop {
         tokio::select! {
             _ = ticks.tick() => {}
