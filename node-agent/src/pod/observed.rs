@@ -105,12 +105,17 @@ pub struct Finished {
     pub exit_code: i32,
     /// The signal that killed the process.
     pub signal: Option<i32>,
-    /// `Completed`, `Error`, `OOMKilled`, `StartError`, `ContainerStatusUnknown`.
+    /// `Completed`, `Error`, `OOMKilled`, `StartError`, `ContainerStatusUnknown`, `NodeShutdown`.
     pub reason: String,
     /// The termination message that the container wrote.
     pub message: String,
     pub started_at: Option<Timestamp>,
     pub finished_at: Option<Timestamp>,
+}
+
+impl Finished {
+    /// The reason that distinguishes an interruption by the node's shutdown from a crash.
+    pub(crate) const NODE_SHUTDOWN: &str = "NodeShutdown";
 }
 
 impl Attempt {

@@ -44,19 +44,18 @@ pub(crate) fn after_interruption(spec: &PodSpec, name: &str, finished: Finished)
     let Some(container) = find_container(spec, name) else {
         return finished;
     };
-    if restarts(spec, &container, finished.exit_code) && finished.reason != "OOMKilled" {
-        // The reason distinguishes this restart from a crash.
+    if finished.reason == "OOMKilled" {
+        return finished;
+    }
+    if finished.exit_code != 0 || restarts(spec, &container, finished.exit_code) {
         return Finished {
-            reason: "NodeShutdown".to_owned(),
+            reason: Finished::NODE_SHUTDOWN.to_owned(),
             ..finished
         };
     }
-    if finished.exit_code != 0 {
-        return finished;
-    }
     Finished {
         exit_code: SIGTERM_EXIT_CODE,
-        reason: "NodeShutdown".to_owned(),
+        reason: Finished::NODE_SHUTDOWN.to_owned(),
         message: "The container exited with code 0 when the node's shutdown interrupted it".to_owned(),
         ..finished
     }
@@ -120,6 +119,8 @@ mod tests {
             [("Always", 0), ("OnFailure", 0), ("Never", 0), ("Never", 3)].map(|case| interrupt(case).exit_code),
             [0, 143, 143, 3]
         );
-        assert_eq!(interrupt(("Always", 137)).reason, "NodeShutdown");
+        for case in [("Always", 137), ("Never", 0), ("Never", 143)] {
+            assert_eq!(interrupt(case).reason, "NodeShutdown");
+        }
     }
 }

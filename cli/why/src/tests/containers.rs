@@ -219,6 +219,15 @@ fn a_crash_loop_is_reported_until_a_run_outlasts_the_last_one() {
 }
 
 #[test]
+fn a_shutdown_is_not_a_crash() {
+    let mut cluster = Cluster::new();
+    cluster.put(POD, json!({"spec": {"restartPolicy": "Never"}}));
+    cluster
+        .crashed(143, "NodeShutdown", None)
+        .finds(POD, Cause::Evicted, &["interrupted by a shutdown"]);
+}
+
+#[test]
 fn out_of_memory() {
     let mut cluster = Cluster::new();
     cluster

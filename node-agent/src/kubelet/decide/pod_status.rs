@@ -574,12 +574,12 @@ fn conditions(
     if is_resizing(spec, input) {
         drafts.push(ConditionDraft::met(resize::IN_PROGRESS));
     }
-    if let Some(failure) = input.record.failure.as_ref().filter(|f| f.disruption) {
+    if let Some(message) = disruption(phase, input.record) {
         drafts.push(ConditionDraft {
             kind: "DisruptionTarget",
             status: true,
             reason: Some("TerminationByKubelet".to_owned()),
-            message: Some(failure.message.clone()),
+            message: Some(message.to_owned()),
         });
     }
     let mut previous: BTreeMap<&str, &PodCondition> =
@@ -614,6 +614,16 @@ fn conditions(
             .cloned(),
     );
     out
+}
+
+/// Returns the message of the condition `DisruptionTarget`, if the node and not the pod's own program has ended the pod.
+fn disruption<'a>(phase: &str, record: &'a PodRecord) -> Option<&'a str> {
+    if let Some(failure) = record.failure.as_ref().filter(|failure| failure.disruption) {
+        return Some(&failure.message);
+    }
+    let mut exits = record.containers.values().filter_map(ContainerRecord::finished);
+    (phase == "Failed" && exits.any(|exit| exit.reason == Finished::NODE_SHUTDOWN))
+        .then_some("Pod was terminated in response to imminent node shutdown.")
 }
 
 fn initialized_condition(

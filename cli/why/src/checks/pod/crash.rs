@@ -69,6 +69,7 @@ pub(super) fn check<'a>(view: &View<'a>, container: Container<'a>) -> Option<Fin
     let finding = match str_field(run, "reason") {
         "StartError" => return Some(start_error(view, container, str_field(run, "message"))),
         "OOMKilled" => out_of_memory(view, container),
+        "NodeShutdown" => interrupted(view, container),
         _ => probe::check_restart(view, &suspect(Symptom::Waiting), seconds(view, run))
             .or_else(|| failed_hook(view, container, start))
             .or_else(|| observed::check(view, &suspect(Symptom::Exited(number(run, "exitCode")))))
@@ -89,6 +90,19 @@ pub(super) fn check<'a>(view: &View<'a>, container: Container<'a>) -> Option<Fin
         .map(|message| format!("Its termination message: {message}"));
     let log = container.log(view, is_previous);
     Some(finding.because(history).because_all(message).because_all(log))
+}
+
+fn interrupted<'a>(view: &View<'a>, container: Container<'a>) -> Finding {
+    let pod = container.pod;
+    let summary = format!("{container} was interrupted by a shutdown of node {}", pod.node);
+    let fix = pod
+        .owner
+        .is_none()
+        .then(|| view.recreate(pod, "Run the pod again.", json!({})));
+    container
+        .finding(view, Cause::Evicted, summary)
+        .because("With the restart policy Never, the pod has failed. A Job counts that against its backoffLimit, unless its podFailurePolicy ignores the condition DisruptionTarget.")
+        .fixed_by(fix)
 }
 
 fn start_error<'a>(view: &View<'a>, container: Container<'a>, message: &'a str) -> Finding {

@@ -408,6 +408,24 @@ fn a_pod_failed_by_the_agent_is_terminal_once_no_container_runs() {
 }
 
 #[test]
+fn a_pod_that_a_shutdown_has_failed_is_a_disruption_target() {
+    let is_target = |(policy, reason): (&str, &str)| {
+        let case = Case::new(one_container(policy)).exited("a", 143).with(|case| {
+            let current = case.record.containers.get_mut("a").unwrap().current.as_mut().unwrap();
+            current.finished.as_mut().unwrap().reason = reason.into();
+        });
+        let conditions = case.status().conditions.unwrap();
+        conditions.iter().any(|condition| condition.type_ == "DisruptionTarget")
+    };
+    let cases = [
+        ("Never", "NodeShutdown"),
+        ("Never", "Error"),
+        ("OnFailure", "NodeShutdown"),
+    ];
+    assert_eq!(cases.map(is_target), [true, false, false]);
+}
+
+#[test]
 fn only_significant_changes_are_urgent() {
     let creating = Case::new(one_container("Always"));
     let bare = PodStatus {
