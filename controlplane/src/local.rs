@@ -230,4 +230,11 @@ impl SchedulerCluster for InProcess {
     async fn create_event(&self, namespace: &str, event: Value) -> Result<(), ApiError> {
         self.local.create(&EVENTS, namespace, event).await.map(drop)
     }
+
+    async fn patch_event(&self, event: &Object, patch: Value) -> Result<(), ApiError> {
+        self.local
+            .patch(&event.key(), Patch::Merge, patch, None)
+            .await
+            .map(drop)
+    }
 }

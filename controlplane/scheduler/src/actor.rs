@@ -1,6 +1,7 @@
 //! The actor that runs the scheduler core: it passes changes to the core, and performs the resulting effects
 //! concurrently.
 
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::time::Duration;
@@ -224,7 +225,7 @@ impl Scheduler {
                         })
                         .await;
                     mark_unscheduled(&*cluster, &pod, "Unschedulable", &message, nominate.as_deref(), now).await;
-                    record_event(&*cluster, &pod, "Warning", "FailedScheduling", &detailed, now, serial).await;
+                    record_failure(&*cluster, &pod, &detailed, now).await;
                 };
                 self.spawn(ctx, work, |_, (), _| {});
             }
@@ -390,14 +391,14 @@ async fn bind(cluster: &dyn SchedulerCluster, pod: &PodInfo, node: &str, now: Ti
     match cluster.bind(&pod.id, node).await {
         Ok(()) => {
             let message = format!("Successfully assigned {}/{} to {node}", pod.id.namespace, pod.id.name);
-            record_event(cluster, pod, "Normal", "Scheduled", &message, now, serial).await;
+            record_event(cluster, pod, "Scheduled", &message, now, serial).await;
             true
         }
         Err(error) => {
             if !matches!(error.reason, Reason::Conflict | Reason::NotFound) {
                 tracing::warn!(namespace = pod.id.namespace, pod = pod.id.name, node, error = %error, "Bind failed and will be retried");
                 let message = format!("binding rejected: {error}");
-                record_event(cluster, pod, "Warning", "FailedScheduling", &message, now, serial).await;
+                record_failure(cluster, pod, &message, now).await;
             }
             false
         }
@@ -419,7 +420,7 @@ async fn evict(cluster: &dyn SchedulerCluster, pod: &PodInfo, victim: &PodInfo, 
     }]}});
     log_failure(victim, cluster.patch_pod_status(&victim.id, condition).await);
     log_failure(victim, cluster.delete_pod(&victim.id).await);
-    record_event(cluster, victim, "Normal", "Preempted", &message, now, serial).await;
+    record_event(cluster, victim, "Preempted", &message, now, serial).await;
 }
 
 async fn mark_unscheduled(
@@ -446,21 +447,49 @@ async fn mark_unscheduled(
 async fn record_event(
     cluster: &dyn SchedulerCluster,
     pod: &PodInfo,
-    kind: &str,
     reason: &str,
     message: &str,
     now: Timestamp,
     serial: u64,
 ) {
-    let event = event(pod, kind, reason, message, now, serial);
+    let name = event_name(pod, now.as_nanosecond().wrapping_add(i128::from(serial)));
+    let event = event(pod, &name, "Normal", reason, message, now);
     log_failure(pod, cluster.create_event(&pod.id.namespace, event).await);
 }
 
-fn event(pod: &PodInfo, kind: &str, reason: &str, message: &str, now: Timestamp, serial: u64) -> Value {
-    let name_suffix = now.as_nanosecond().wrapping_add(i128::from(serial));
+/// Records a `FailedScheduling` Event, or increments the count of the one with the same message.
+async fn record_failure(cluster: &dyn SchedulerCluster, pod: &PodInfo, message: &str, now: Timestamp) {
+    // The name depends only on the pod and the message, so the next leader finds the Event too. Its suffix is a time
+    // just before the pod's creation, which lists it before the pod's other Events.
+    let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one((&pod.id.uid, message));
+    let name = event_name(
+        pod,
+        pod.created.unwrap_or(Timestamp::MAX).as_nanosecond() - i128::from(hash >> 32),
+    );
+    let events = trierarch_api::GroupResource::new("", "events");
+    let stored = cluster.snapshot().get(&events, &pod.id.namespace, &name);
+    let result = match stored {
+        Some(stored) => {
+            let count = trierarch_api::json::number(&stored.value(), "count").saturating_add(1);
+            let patch = json!({"count": count, "lastTimestamp": seconds(now)});
+            cluster.patch_event(&stored, patch).await
+        }
+        None => {
+            let event = event(pod, &name, "Warning", "FailedScheduling", message, now);
+            cluster.create_event(&pod.id.namespace, event).await
+        }
+    };
+    log_failure(pod, result);
+}
+
+fn event_name(pod: &PodInfo, nanoseconds: i128) -> String {
+    format!("{}.{nanoseconds:x}", pod.id.name)
+}
+
+fn event(pod: &PodInfo, name: &str, kind: &str, reason: &str, message: &str, now: Timestamp) -> Value {
     json!({
         "apiVersion": "v1", "kind": "Event",
-        "metadata": {"name": format!("{}.{name_suffix:x}", pod.id.name), "namespace": pod.id.namespace},
+        "metadata": {"name": name, "namespace": pod.id.namespace},
         "involvedObject": {"apiVersion": "v1", "kind": "Pod", "namespace": pod.id.namespace, "name": pod.id.name, "uid": pod.id.uid},
         "reason": reason, "message": message, "type": kind, "source": {"component": pod.scheduler}, "count": 1,
         "reportingComponent": pod.scheduler, "reportingInstance": "", "firstTimestamp": seconds(now), "lastTimestamp": seconds(now),

@@ -64,4 +64,9 @@ pub trait SchedulerCluster: Send + Sync + 'static {
 
     /// Creates a core/v1 Event.
     async fn create_event(&self, namespace: &str, event: Value) -> Result<(), ApiError>;
+
+    /// Applies a merge patch to an Event. A cluster whose snapshots have no Events need not implement this.
+    async fn patch_event(&self, _event: &Object, _patch: Value) -> Result<(), ApiError> {
+        Err(ApiError::no_such_path())
+    }
 }

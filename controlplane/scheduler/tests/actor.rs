@@ -16,6 +16,7 @@ use trierarch_api::{ApiError, GroupResource, IndexTerm, Object, ObjectKey, Regis
 use trierarch_scheduler::{Config, Handle, Notice, PodId, Scheduler, SchedulerCluster};
 
 const PODS: GroupResource = GroupResource::new("", "pods");
+const EVENTS: GroupResource = GroupResource::new("", "events");
 const NODES: GroupResource = GroupResource::new("", "nodes");
 
 #[derive(Clone, Default)]
@@ -149,7 +150,18 @@ impl SchedulerCluster for Fake {
     }
 
     async fn create_event(&self, _: &str, event: Value) -> Result<(), ApiError> {
+        if event["reason"] == "FailedScheduling" {
+            self.put(EVENTS, &event);
+        }
         self.events.lock().push(event);
+        self.write_signal.notify_waiters();
+        Ok(())
+    }
+
+    async fn patch_event(&self, event: &Object, patch: Value) -> Result<(), ApiError> {
+        let mut value = Value::clone(&event.value());
+        value["count"] = patch["count"].clone();
+        self.put(EVENTS, &value);
         self.write_signal.notify_waiters();
         Ok(())
     }
@@ -212,6 +224,24 @@ async fn pods_are_bound_and_events_are_recorded() {
     cluster.put(NODES, &node("n2"));
     tokio::task::yield_now().await;
     assert!(cluster.node_of("full").is_none(), "nothing is bound after the stop");
+}
+
+#[actix::test]
+async fn a_repeated_failure_is_counted_in_one_event_across_leaders() {
+    let cluster = Arc::new(Fake::default());
+    cluster.put(PODS, &pod("pending"));
+    for count in 1..=3 {
+        let handle = cluster.start().await;
+        let is_counted = |cluster: &Fake| {
+            let events = cluster.view.lock().list(&EVENTS, None);
+            events
+                .iter()
+                .any(|event| event.value()["count"].as_i64() >= Some(count))
+        };
+        cluster.wait_until("the failure is counted", is_counted).await;
+        handle.stop().await;
+    }
+    assert_eq!(cluster.view.lock().list(&EVENTS, None).len(), 1);
 }
 
 #[actix::test]
