@@ -119,6 +119,10 @@ pub struct TokenKeys {
     issuer: String,
 }
 
+// Earlier releases implement these traits. After a panic, the cache still contains only verified tokens.
+impl std::panic::UnwindSafe for TokenKeys {}
+impl std::panic::RefUnwindSafe for TokenKeys {}
+
 /// An error in loading the service account keys.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyError {
