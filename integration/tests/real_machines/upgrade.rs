@@ -96,6 +96,14 @@ fn roll(program: &str, name: &str, machines: u8) -> Result<()> {
         ensure!(gap < GAP_MAX, "a write has waited for {gap:?}");
     }
     let after = kubectl(1, PODS)?;
-    ensure!(after == before, "pods were touched:\n{before}\n{after}");
+    let columns = ":.lastTimestamp,:.involvedObject.name,:.reason,:.message";
+    ensure!(
+        after == before,
+        "pods were touched:\n{before}\n{after}\n{}",
+        kubectl(
+            1,
+            &format!("get events --sort-by .lastTimestamp -o custom-columns={columns}")
+        )?
+    );
     Ok(())
 }
