@@ -17,6 +17,7 @@ use openraft::entry::RaftEntry as _;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::Mutex;
 use rocksdb::{ColumnFamily, DB};
+use tokio::sync::Notify;
 
 use crate::command::{Command, Durability};
 use crate::damage::{corruption_message, open_failure};
@@ -74,6 +75,8 @@ struct Inner {
     /// The number of volatile entries since the last append that was synced to disk.
     unsynced_volatile_count: AtomicU64,
     appended_bytes: Arc<AtomicU64>,
+    /// Notified after each append.
+    append_signal: Arc<Notify>,
     syncs: Arc<DurationRecorder>,
     syncer: Syncer,
     /// The ID of the member that owns the log, or 0 until it is known.
@@ -113,6 +116,7 @@ impl LogStore {
             tail: Mutex::new(tail),
             unsynced_volatile_count: AtomicU64::new(0),
             appended_bytes: Arc::default(),
+            append_signal: Arc::default(),
             syncs,
             syncer,
             own_id: AtomicU64::new(0),
@@ -162,6 +166,11 @@ impl LogStore {
     /// Returns the counter of bytes appended since the process started, which decides when to take a snapshot.
     pub(crate) fn appended_bytes(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.inner.appended_bytes)
+    }
+
+    /// Returns the signal that wakes one waiter after an append.
+    pub(crate) fn append_signal(&self) -> Arc<Notify> {
+        Arc::clone(&self.inner.append_signal)
     }
 
     /// Returns the counter of log syncs, for tests and metrics.
@@ -414,6 +423,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let bytes = self.inner.journal().append(&Frame::Entry(EntryRecord::from(entry)))?;
             self.inner.appended_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
         }
+        self.inner.append_signal.notify_one();
         let wakeup = {
             let mut tail = self.inner.tail.lock();
             // On the leader, defer the wake-up so that the entries are sent to the followers first. Their syncs take as

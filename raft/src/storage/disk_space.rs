@@ -32,9 +32,10 @@ pub(crate) async fn watch_disk(core: Arc<Core>) {
     let mut transfer_task: Option<JoinHandle<()>> = None;
     let mut reserve_task: Option<JoinHandle<()>> = None;
     let timer = Timer::new(&core.config.environment);
-    let mut applied = core.shared.applied();
+    let Some(append_signal) = core.log.open().map(|log| log.append_signal()) else {
+        return;
+    };
     loop {
-        applied.mark_unchanged();
         let appended = core.appended_bytes.load(Ordering::Relaxed);
         let full = core.disk_full.lock().is_some();
         if full || appended_at_last_check != Some(appended) {
@@ -53,10 +54,11 @@ pub(crate) async fn watch_disk(core: Arc<Core>) {
         }
         let next = async {
             timer.after(DISK_CHECK_INTERVAL).await;
-            if core.disk_full.lock().is_none()
+            // Appended entries take space even if they are never committed.
+            while core.disk_full.lock().is_none()
                 && appended_at_last_check == Some(core.appended_bytes.load(Ordering::Relaxed))
             {
-                let _ignored = applied.changed().await;
+                append_signal.notified().await;
             }
         };
         if core.closing.run_until_cancelled(next).await.is_none() {

@@ -15,7 +15,7 @@ fn simulate(arguments: &[&str]) -> (bool, String) {
 
 /// Additional seeds that once revealed a bug. Each bug also has a regression test next to the code, because any code
 /// change alters what a seed does.
-const REGRESSION_SEEDS: [&str; 3] = ["10016", "10066", "21297"];
+const REGRESSION_SEEDS: [&str; 4] = ["2506", "10016", "10066", "21297"];
 
 #[test]
 fn regression_seeds_pass() {
