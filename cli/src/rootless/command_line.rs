@@ -93,6 +93,8 @@ pub(crate) struct Needs {
     data_dir: PathBuf,
     /// Whether the command would have acted on root's cluster if root had run it.
     may_mean_root_cluster: bool,
+    /// Whether the command only reads the images' metadata and blobs, which belong to the directory's owner.
+    only_reads_images: bool,
 }
 
 impl Needs {
@@ -119,6 +121,10 @@ impl Needs {
             usage,
             may_mean_root_cluster: options.value_source(DATA_DIR) == Some(ValueSource::DefaultValue)
                 && !(is_set(options, "images") && data_dir.exists()),
+            only_reads_images: matches!(
+                (command, options.subcommand_name()),
+                ("images" | "history" | "push", _) | ("image", Some("export"))
+            ),
             data_dir,
         })
     }
@@ -145,6 +151,10 @@ impl Needs {
         } else if let Some(scope) = self.scope()? {
             if self.command == "up" {
                 requirements::check(true)?;
+            }
+            // An existing image store stays readable on a machine that is not set up for containers without root.
+            if self.only_reads_images && self.data_dir.join("images").exists() && requirements::check(false).is_err() {
+                return Ok(());
             }
             join::run_inside(&self.data_dir, scope, starts_containers)?;
         }
