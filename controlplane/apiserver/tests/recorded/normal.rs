@@ -108,7 +108,7 @@ impl Normalizer {
         let mut out = self.without_uids(text);
         for (name, value) in &self.known {
             if let Some(value) = value.as_str().filter(|value| value.len() > 3) {
-                out = out.replace(value, &format!("${{{name}}}"));
+                out = replace_whole(&out, value, &format!("${{{name}}}"));
             }
         }
         if let Some(at) = out.find("kube-api-access-") {
@@ -164,4 +164,23 @@ fn is_age(text: &str) -> bool {
         && text[..text.len() - 1]
             .bytes()
             .all(|byte| byte.is_ascii_digit() || byte == b'm')
+}
+
+/// Replaces `value`, except where its last number goes on, as the address `10.96.200.1` does in `10.96.200.10`.
+fn replace_whole(text: &str, value: &str, replacement: &str) -> String {
+    let is_digit = |letter: char| letter.is_ascii_digit();
+    let mut parts = text.split(value);
+    let mut out = parts.next().unwrap_or_default().to_owned();
+    for rest in parts {
+        let goes_on = value.ends_with(is_digit) && rest.starts_with(is_digit);
+        out.push_str(if goes_on { value } else { replacement });
+        out.push_str(rest);
+    }
+    out
+}
+
+#[test]
+fn a_value_is_not_replaced_inside_a_longer_number() {
+    let replaced = replace_whole("10.0.0.1, 10.0.0.10 and 10.0.0.1", "10.0.0.1", "IP");
+    assert_eq!(replaced, "IP, 10.0.0.10 and IP");
 }
