@@ -23,7 +23,7 @@ const REFILL_ABOVE_BYTES: u64 = 64 << 20;
 /// No write is accepted with less space than this, the reserve included.
 const USABLE_BYTES_MIN: u64 = 512 << 10;
 /// The interval between checks of a disk that is being written to or is full.
-const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+pub(crate) const DISK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Makes this member refuse new transactions while its disk is nearly full. Runs until the store closes, and checks the
 /// disk only while it is being written to or is full.

@@ -1,10 +1,11 @@
-//! Tests of the disk reserve, on a small file system that the test fills completely.
+//! Tests of a full disk and the disk reserve, on a small file system that the test fills.
 
 use std::fs::File;
 use std::io::Write as _;
 
 use super::*;
 use crate::Priority;
+use crate::storage::disk_space::DISK_CHECK_INTERVAL;
 
 const RESERVE_BYTES: u64 = 8 << 20;
 
@@ -29,6 +30,12 @@ impl Disk {
             .open(self.0.path().join("ballast"))
             .unwrap();
         while ballast.write_all(&[1; 1 << 16]).is_ok() {}
+    }
+
+    fn fill_except(&self, free_bytes: u64) {
+        self.fill();
+        let ballast = File::options().write(true).open(self.0.path().join("ballast")).unwrap();
+        ballast.set_len(ballast.metadata().unwrap().len() - free_bytes).unwrap();
     }
 
     fn reserve_bytes(&self) -> u64 {
@@ -151,4 +158,29 @@ async fn a_member_starts_on_a_full_disk_and_accepts_deletions_as_root() {
         [false, true]
     );
     store.close().await;
+}
+
+#[tokio::test]
+async fn an_entry_that_is_not_committed_makes_the_member_check_its_disk_as_root() {
+    let disk = Disk::mount();
+    let mut cluster = Cluster::start_in(TempDir::new_in(disk.0.path()).unwrap(), 2, |config| {
+        // The leader must append the entry although its follower is away.
+        (config.election_min, config.election_max) = (TIMEOUT * 10, TIMEOUT * 20);
+    })
+    .await;
+    cluster.close(2).await;
+    // Let the checks for the earlier entries pass, because they would find the full disk too. No signal reports them.
+    tokio::time::sleep(DISK_CHECK_INTERVAL * 5 / 2).await;
+    disk.fill_except(16 << 20);
+
+    // `Store::txn` would refuse the write, because the leader has noticed by now that it has no quorum.
+    let leader = cluster.store(1);
+    let command = crate::records::encode(&crate::command::Command::Compact { upto: 0 });
+    tokio::select! {
+        result = leader.core().write(command.into()) => panic!("the write ended without a quorum: {result:?}"),
+        reason = until("the disk counts as full", || leader.status().read_only) => {
+            assert!(reason.contains("free up disk space"), "{reason}");
+        }
+    }
+    cluster.close_all().await;
 }

@@ -93,8 +93,12 @@ impl Cluster {
     }
 
     async fn start_with(members: u64, adjust: fn(&mut StoreConfig)) -> Self {
+        Self::start_in(TempDir::new().unwrap(), members, adjust).await
+    }
+
+    async fn start_in(dir: TempDir, members: u64, adjust: fn(&mut StoreConfig)) -> Self {
         let mut cluster = Self {
-            dir: TempDir::new().unwrap(),
+            dir,
             stores: BTreeMap::new(),
             adjust,
             boots: 1,
