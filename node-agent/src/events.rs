@@ -12,7 +12,7 @@ use crate::{clock, live};
 /// The maximum number of queued events. Additional events are dropped, because events are best effort.
 const QUEUE_CAPACITY: usize = 1024;
 /// The size at which a message is truncated. Messages may quote long text from users or registries.
-const MESSAGE_BYTES_MAX: usize = 4096;
+pub(crate) const MESSAGE_BYTES_MAX: usize = 4096;
 /// The maximum number of keys that are cached to count repetitions.
 const CACHED_KEYS_MAX: usize = 4096;
 /// The maximum number of events that are written concurrently.

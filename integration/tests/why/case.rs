@@ -213,10 +213,12 @@ impl<'a> Case<'a> {
 
     /// Takes all steps for a problem of [`WEB`].
     pub(crate) fn repair(&self, cause: &str, facts: &[&str], values: Placeholders<'_>) -> Result<()> {
-        // A node learns a pod's status a moment after the API has it. Until then, a fix may lack a value from that node.
+        // A node learns a pod's status a moment after the API has it, and events arrive later too. Until then, a fix may
+        // lack a value from them, or be missing.
         let finding = eventually("a fix without unknown placeholders", || {
             let finding = self.diagnose(WEB, cause, facts);
             if let Ok(finding) = &finding {
+                ensure!(finding["fix"].is_object(), "no fix: {finding}");
                 let is_known = |placeholder: &Value| values.iter().any(|(name, _)| placeholder == name);
                 ensure!(items(&finding["fix"]["placeholders"]).iter().all(is_known), "{finding}");
             }

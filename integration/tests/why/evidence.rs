@@ -148,6 +148,7 @@ pub(crate) fn the_node_keeps_the_reason_for_a_stop(case: &Case<'_>) -> Result<()
     let run = &case.get("pod/probed")?["status"]["containerStatuses"][0]["state"]["terminated"];
     let reason = &case.get("pod/probed/log?diagnostics=true")?["stopReasons"][0];
     ensure!(reason["containerID"] == run["containerID"], "{reason} is not for {run}");
+    contains(&reason["probeFailure"].to_string(), "Liveness probe failed: ")?;
     contains(&reason["message"].to_string(), "failed liveness probe")
 }
 

@@ -296,6 +296,22 @@ fn the_reason_for_a_stop_is_found_without_events() {
 }
 
 #[test]
+fn the_fix_for_a_liveness_probe_follows_from_the_failure_that_stopped_the_container() {
+    let reason = json!({"containerID": "trierarch://3", "message": "Container app failed liveness probe",
+        "probeFailure": "Liveness probe failed: HTTP probe failed with statuscode: 404"});
+    let mut cluster = Cluster::new();
+    cluster
+        .container(json!({"livenessProbe": {"httpGet": {"port": 80}}}))
+        .crashed(137, "Error", None)
+        .document("diagnostics", json!({"stopReasons": [reason]}))
+        .finds(WEB, Cause::ProbeFailing, &["statuscode: 404", "PROBE_PATH"]);
+    // The first probe of the next run may come before the program listens.
+    cluster
+        .event(POD, "Unhealthy", "Liveness probe failed: connection refused")
+        .finds(WEB, Cause::ProbeFailing, &["statuscode: 404", "PROBE_PATH"]);
+}
+
+#[test]
 fn an_eviction_is_reported_while_it_is_recent() {
     let mut cluster = Cluster::new();
     let message = r#"Usage of EmptyDir volume "tmp" exceeds the limit "1Gi". "#;

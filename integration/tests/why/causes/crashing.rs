@@ -41,7 +41,7 @@ pub(crate) fn failing_liveness_probe(case: &Case<'_>) -> Result<()> {
 
 fn failing_probe(case: &Case<'_>, kind: &str) -> Result<()> {
     case.deploy(json!({kind: http_probe("/healthz")}), json!({}))?;
-    let facts = ["/healthz", "404", "The requested URL was not found"];
+    let facts = ["/healthz", "statuscode: 404", "The requested URL was not found"];
     case.repair("ProbeFailing", &facts, &[("PROBE_PATH", "/index.html")])?;
     case.wait_for(
         WEB,

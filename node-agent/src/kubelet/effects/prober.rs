@@ -13,7 +13,9 @@ use crate::kubelet::decide::probe::{Outcome, ProbeKind, Series};
 use crate::kubelet::messages::WorkerEvent;
 use crate::kubelet::worker::PodWorker;
 use crate::network::scale_to_zero::TargetPort;
+use crate::pod::containers::container_id;
 use crate::pod::probe_responses::ResponseFile;
+use crate::pod::stop_reasons;
 pub use crate::task::Task;
 
 /// The number of attempts for a probe that cannot be run, before an error is reported.
@@ -160,7 +162,7 @@ async fn probe_periodically(target: Target, kind: ProbeKind, probe: Probe) {
         }
         let name = &target.container.name;
         crate::metrics::probes::finished(&target.pod, name, kind.name(), result_label(&outcome), began.elapsed());
-        record_event(&target, kind, &outcome);
+        let message = record_event(&target, kind, &outcome);
         // An error says nothing about the container's state, so it is not counted.
         if matches!(outcome, Outcome::Error(_)) {
             continue;
@@ -170,6 +172,9 @@ async fn probe_periodically(target: Target, kind: ProbeKind, probe: Probe) {
         };
         if reported == Some(success) {
             continue;
+        }
+        if let Some(failure) = message.filter(|_| !success && kind != ProbeKind::Readiness) {
+            stop_reasons::write_probe_failure(&pod_dir, name, &container_id(&target.id), &failure).await;
         }
         let event = WorkerEvent::Probed {
             container: name.clone(),
@@ -187,17 +192,18 @@ async fn probe_periodically(target: Target, kind: ProbeKind, probe: Probe) {
     }
 }
 
-/// Records a warning event for every outcome other than a success.
-fn record_event(target: &Target, kind: ProbeKind, outcome: &Outcome) {
+/// Records a warning event for every outcome other than a success, and returns its message.
+fn record_event(target: &Target, kind: ProbeKind, outcome: &Outcome) -> Option<String> {
     let (reason, summary, text) = match outcome {
-        Outcome::Success => return,
+        Outcome::Success => return None,
         Outcome::Warning(text) => ("ProbeWarning", "warning", text),
         Outcome::Failure(text) => ("Unhealthy", "failed", text),
         Outcome::Error(text) => ("Unhealthy", "errored and resulted in unknown state", text),
     };
     let message = format!("{} probe {summary}: {text}", kind.name());
     let events = &target.context.events;
-    events.pod(&target.pod, Some(&target.container.name), true, reason, message);
+    events.pod(&target.pod, Some(&target.container.name), true, reason, &message);
+    Some(message)
 }
 
 fn result_label(outcome: &Outcome) -> &'static str {

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::{Container, LifecycleHandler, Pod};
-use trierarch_api::diagnostics::StopReason;
 use trierarch_runtime::{ContainerState, ContainerStatus};
 
 use super::{EffectError, uid};
@@ -22,8 +21,6 @@ use crate::{clock, shutdown, threads};
 
 /// The size at which a termination message is truncated.
 const MESSAGE_BYTES_MAX: u64 = 4096;
-/// How long storing the reason may delay a stop. A disk that hangs must not keep a container running.
-const STOP_REASON_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The maximum amount of log output that replaces a missing termination message.
 const LOG_MESSAGE_BYTES_MAX: usize = 2048;
@@ -76,9 +73,7 @@ pub async fn kill(
     let grace = Duration::from_secs(u64::try_from(grace_seconds).unwrap_or(0));
     let began = clock::instant_now();
     if pod.metadata.deletion_timestamp.is_none() {
-        let (pod_dir, stop_reason) = (context.pod_dir(&uid(pod)), StopReason::new(&container_id(id), reason));
-        let storing = stop_reasons::write(&pod_dir, name, stop_reason);
-        let _best_effort = tokio::time::timeout(STOP_REASON_TIMEOUT, storing).await;
+        stop_reasons::write(&context.pod_dir(&uid(pod)), name, &container_id(id), reason).await;
     }
     let container = pod.spec.as_ref().and_then(|s| find_container(s, name));
     if let Some(container) = &container

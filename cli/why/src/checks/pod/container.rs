@@ -97,14 +97,14 @@ impl<'a> Container<'a> {
             .find(|event| event.container == self.name && event.time >= since && event.message.contains(text))
     }
 
-    /// Returns whether the node stopped the last run for a reason that contains `text`. Unlike an event, this record is
+    /// Returns why the node stopped the last run, if that reason contains `text`. Unlike an event, this record is
     /// complete before the run ends. Older agents do not keep it.
-    pub(super) fn was_stopped_for(self, view: &View<'a>, text: &str) -> bool {
+    pub(super) fn stop_reason(self, view: &View<'a>, text: &str) -> Option<StopReason> {
         let stored = &view.diagnostics_json(self.pod)[STOP_REASONS];
         let reasons = Vec::<StopReason>::deserialize(stored).unwrap_or_default();
         reasons
-            .iter()
-            .any(|reason| self.last_run()["containerID"] == reason.container_id && reason.message.contains(text))
+            .into_iter()
+            .find(|reason| self.last_run()["containerID"] == reason.container_id && reason.message.contains(text))
     }
 
     /// Returns the end of the log of the current or the previous run, if it is known.

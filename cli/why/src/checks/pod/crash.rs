@@ -186,7 +186,7 @@ pub(super) fn roll_back<'a>(view: &View<'a>, container: Container<'a>) -> Option
 fn failed_hook<'a>(view: &View<'a>, container: Container<'a>, since: &str) -> Option<Finding> {
     let hook = container.spec["lifecycle"].get("postStart")?;
     let reason = "FailedPostStartHook";
-    if container.event(view, reason, "", since).is_none() && !container.was_stopped_for(view, reason) {
+    if container.event(view, reason, "", since).is_none() && container.stop_reason(view, reason).is_none() {
         return None;
     }
     let finding = container.finding(

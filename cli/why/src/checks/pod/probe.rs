@@ -70,10 +70,12 @@ pub(super) fn check_restart<'a>(view: &View<'a>, suspect: &Suspect<'a>, seconds:
     ["Liveness", "Startup"].into_iter().find_map(|name| {
         let probe = Probe::of(container, name)?;
         let reason = format!("failed {} probe", name.to_lowercase());
-        if container.event(view, "Killing", &reason, start).is_none() && !container.was_stopped_for(view, &reason) {
+        let stop = container.stop_reason(view, &reason);
+        if container.event(view, "Killing", &reason, start).is_none() && stop.is_none() {
             return None;
         }
-        let failure = probe.failure(view, start).unwrap_or_default();
+        let stored = stop.and_then(|stop| stop.probe_failure);
+        let failure = stored.as_deref().or(probe.failure(view, start)).unwrap_or_default();
         // A probe that never succeeds ends a run within this time.
         let shortest_run = number(probe.spec, "initialDelaySeconds")
             + number(probe.spec, "periodSeconds") * (number(probe.spec, "failureThreshold") + 1)

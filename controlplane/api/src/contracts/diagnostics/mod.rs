@@ -64,6 +64,9 @@ pub struct StopReason {
     pub container_id: String,
     /// The message of the event `Killing`, or `FailedPostStartHook`.
     pub message: String,
+    /// The message of the last event `Unhealthy`, if a liveness or startup probe failed.
+    #[serde(rename = "probeFailure", default, skip_serializing_if = "Option::is_none")]
+    pub probe_failure: Option<String>,
 }
 
 impl StopReason {
@@ -71,6 +74,7 @@ impl StopReason {
         Self {
             container_id: container_id.to_owned(),
             message: message.to_owned(),
+            probe_failure: None,
         }
     }
 }
