@@ -24,7 +24,7 @@ use crate::runner::isolate;
 use crate::volumes::Binding;
 use crate::{attachments, endpoint_slice, scale_to_zero, service_pods};
 
-const RESOURCES: [GroupResource; 9] = [
+static RESOURCES: [GroupResource; 9] = [
     PODS,
     REPLICA_SETS,
     DEPLOYMENTS,
