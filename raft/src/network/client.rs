@@ -23,6 +23,7 @@ use super::known_peers::KnownPeers;
 use super::link::Link;
 use super::messages::{Append, Hello, Request, Response};
 use super::pace::paced;
+use super::snapshot_install::{self, InstallError};
 use super::window::{self, Window};
 use crate::command::NodeId;
 use crate::config::PeerTls;
@@ -371,6 +372,7 @@ impl PeerClient {
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
         let read_failed = |error: io::Error| StreamingError::Unreachable(Unreachable::new(&error));
         let files = snapshot.snapshot.list().map_err(read_failed)?;
+        let bytes: u64 = files.iter().map(|(_, size)| size).sum();
         let begin = Request::SnapshotBegin {
             vote: VoteRecord::from(&vote),
             last: snapshot.meta.last_log_id.map(Into::into),
@@ -391,12 +393,18 @@ impl PeerClient {
                     .await?;
             }
         }
-        match self
-            .send_request(&Request::SnapshotEnd, RPCTypes::InstallSnapshot, SNAPSHOT_TIMEOUT)
-            .await?
-        {
-            Response::SnapshotInstalled(vote) => Ok(SnapshotResponse::new(vote.into())),
-            other => Err(unexpected(&other).into()),
+        match snapshot_install::request(&*self.link(SNAPSHOT_TIMEOUT).await?, bytes).await {
+            Ok(Response::SnapshotInstalled(vote)) => Ok(SnapshotResponse::new(vote.into())),
+            Ok(other) => Err(unexpected(&other).into()),
+            Err(InstallError::Closed) => Err(connection_closed().into()),
+            Err(InstallError::TimedOut(waited)) => {
+                tracing::warn!(
+                    node = self.target,
+                    bytes,
+                    "A member did not install a snapshot in time: check its CPU, memory and disk"
+                );
+                Err(RpcError::Timeout(self.timed_out(RPCTypes::InstallSnapshot, waited)).into())
+            }
         }
     }
 

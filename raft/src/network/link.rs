@@ -108,7 +108,7 @@ impl Link {
         Ok(Self::from_stream(stream, handshake, environment, hello))
     }
 
-    fn from_stream(
+    pub(super) fn from_stream(
         stream: Box<dyn Stream>,
         peer_handshake: Handshake,
         environment: &Environment,

@@ -10,6 +10,7 @@ pub(crate) mod messages;
 pub(crate) mod outgoing;
 pub(crate) mod pace;
 pub(crate) mod server;
+mod snapshot_install;
 pub(crate) mod votes;
 pub(crate) mod window;
 

@@ -39,7 +39,7 @@ async fn store(dir: &TempDir, id: u64, tls: Option<PeerTls>) -> Store {
     Store::open(config).await.unwrap()
 }
 
-fn hello(cluster_id: &str, to: u64) -> Hello {
+pub(super) fn hello(cluster_id: &str, to: u64) -> Hello {
     let introduction = Handshake {
         log: 9,
         formats: Formats::OURS,
