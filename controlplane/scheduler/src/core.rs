@@ -16,7 +16,7 @@ use crate::nominations::Nominations;
 use crate::place::{Placement, Search};
 use crate::placed_reader::PlacedReader;
 use crate::pod::PodInfo;
-use crate::preempt::preempt;
+use crate::preempt::{preempt, used_after_preemption};
 use crate::queue::{ClusterEvent, Queue};
 use crate::snapshot::Nodes;
 use crate::volumes::{ClaimConstraints, Volumes, transferred_claim};
@@ -333,13 +333,28 @@ impl Core {
         self.queue.remove(&id.uid);
         self.assumed.remove(&id.uid);
         if self.nominated.remove(&id.uid, &mut self.nodes) || self.nodes.unplace(id) {
-            self.queue.on_event(ClusterEvent::PodLeft, now);
+            self.retry_after_departure(&pod.pod().node, now);
             self.nominated
                 .pods_on(&pod.pod().node, &self.nodes)
                 .iter()
                 .for_each(|uid| self.skip_backoff_if_preempted(uid));
         }
         self.nodes.labels_mut().remove(&id.uid);
+    }
+
+    /// Retries the waiting pods that may fit now that a pod has left this node.
+    fn retry_after_departure(&mut self, node: &str, now: Timestamp) {
+        let Some(index) = self.nodes.index(node) else {
+            return self.queue.on_event(ClusterEvent::PodLeft, now);
+        };
+        let row = &self.nodes.rows()[index];
+        let has_room = |pod: &PodInfo| {
+            // The request of a nominated pod is already counted on its node.
+            self.nominated.contains(&pod.id.uid)
+                || fits(&pod.request, &row.allocatable, &row.requested)
+                || used_after_preemption(pod, index, &self.nodes).is_some()
+        };
+        self.queue.on_room_freed(&has_room, now);
     }
 
     /// Schedules the next pod and returns the writes to perform, or `None` if no pod can be tried now.

@@ -135,7 +135,7 @@ pub fn preempt(pod: &PodInfo, nodes: &mut Nodes) -> Result<Preemption, String> {
 
 /// Returns the requests that stay on a node if all pods of lower priority are preempted. Returns `None` if there are no
 /// such pods, or if `pod` still does not fit.
-fn used_after_preemption(pod: &PodInfo, index: usize, nodes: &Nodes) -> Option<Resources> {
+pub(crate) fn used_after_preemption(pod: &PodInfo, index: usize, nodes: &Nodes) -> Option<Resources> {
     let row = &nodes.rows()[index];
     let used = nodes.totals(index).without_pods_below(pod.priority, &row.requested);
     used.filter(|used| fits(&pod.request, &row.allocatable, used))

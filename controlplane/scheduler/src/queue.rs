@@ -18,6 +18,8 @@ const BACKOFF_FIRST: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The time after which an unschedulable pod is retried even without a relevant event.
 const UNSCHEDULABLE_TIMEOUT: Duration = Duration::from_secs(300);
+/// Up to this many pods that lack resources are retried whenever a pod leaves, which keeps their Events up to date.
+pub(crate) const ALWAYS_RETRIED_MAX: usize = 64;
 
 /// A change in the cluster that may make a waiting pod schedulable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -187,12 +189,29 @@ impl Queue {
 
     /// Retries every waiting pod that the event may make schedulable.
     pub fn on_event(&mut self, event: ClusterEvent, now: Timestamp) {
+        self.retry_waiting(event, now, None);
+    }
+
+    /// Like [`ClusterEvent::PodLeft`], for a known node. If many pods wait only for resources, retries those for which
+    /// that node `has_room`. A retry visits all nodes, so in a full cluster the others would keep the scheduler busy.
+    pub(crate) fn on_room_freed(&mut self, has_room: &dyn Fn(&PodInfo) -> bool, now: Timestamp) {
+        self.retry_waiting(ClusterEvent::PodLeft, now, Some(has_room));
+    }
+
+    fn retry_waiting(&mut self, event: ClusterEvent, now: Timestamp, has_room: Option<&dyn Fn(&PodInfo) -> bool>) {
         self.event_counts[event as usize] += 1;
-        let pods_to_retry: Vec<_> = self
-            .waiting
-            .extract_if(.., |kinds, _| event.may_help(kinds))
-            .flat_map(|(_, pods)| pods)
-            .collect();
+        self.waiting.retain(|_, pods| !pods.is_empty());
+        let mut pods_to_retry = Vec::new();
+        for (kinds, pods) in self.waiting.iter_mut().filter(|(kinds, _)| event.may_help(kinds)) {
+            let awaits_only_room = kinds
+                .iter()
+                .filter(|kind| event.may_help(&[**kind]))
+                .eq(&[Refusal::Resources]);
+            let has_room = has_room.filter(|_| awaits_only_room && pods.len() > ALWAYS_RETRIED_MAX);
+            pods_to_retry.extend(pods.extract_if(.., |(_, uid)| {
+                has_room.is_none_or(|has_room| self.entries.get(uid).is_none_or(|entry| has_room(&entry.pod)))
+            }));
+        }
         for (_, uid) in pods_to_retry {
             self.retry(&uid, now);
         }

@@ -23,6 +23,10 @@ impl Nominations {
         self.by_uid.insert(pod.id.uid.clone(), (node, pod));
     }
 
+    pub(crate) fn contains(&self, uid: &str) -> bool {
+        self.by_uid.contains_key(uid)
+    }
+
     pub(crate) fn count(&self) -> usize {
         self.by_uid.len()
     }

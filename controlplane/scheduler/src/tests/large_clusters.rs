@@ -1,6 +1,7 @@
 //! Tests of the indexes and shortcuts that keep a decision cheap in a large cluster.
 
 use super::*;
+use crate::queue::ALWAYS_RETRIED_MAX;
 use crate::topology::PodGroup;
 
 fn near_web() -> Value {
@@ -73,4 +74,35 @@ fn the_retry_of_an_unschedulable_pod_does_not_overtake_a_pod_that_was_waiting() 
     world.now += Duration::from_secs(60);
     world.add_node(&node("a", "8"));
     assert!(matches!(world.next(), Some(Effect::Bind { pod, .. }) if pod.id.name == "waiting"));
+}
+
+#[test]
+fn of_many_pods_that_lack_resources_only_those_are_retried_that_the_freed_room_can_help() {
+    let sized = |name: &str, cpu: &str, priority: i32, node: &str| {
+        let container = json!({"name": "c", "image": "i", "resources": {"requests": {"cpu": cpu}}});
+        pod(
+            name,
+            json!({"containers": [container], "priority": priority, "nodeName": node}),
+        )
+    };
+    let mut world = World::new();
+    world.add_node(&node("a", "4"));
+    let [first, second, victim] = [("first", "1", 9), ("second", "2", 9), ("victim", "1", 0)]
+        .map(|(name, cpu, priority)| world.add_pod(&sized(name, cpu, priority, "a")));
+    let large = (0..ALWAYS_RETRIED_MAX).map(|number| sized(&format!("large-{number}"), "4", 0, ""));
+    for pod in large.chain([sized("small", "1", 0, ""), sized("urgent", "4", 5, "")]) {
+        world.add_pod(&pod);
+        assert!(world.message().contains("Insufficient cpu"));
+    }
+    let only_effect_after = |world: &mut World, leaving| {
+        world.now += Duration::from_secs(20);
+        world.remove_pod(leaving);
+        let effect = world.next().unwrap();
+        assert!(world.next().is_none());
+        effect
+    };
+    assert!(matches!(only_effect_after(&mut world, &first), Effect::Bind { pod, .. } if pod.id.name == "small"));
+    assert!(matches!(only_effect_after(&mut world, &second), Effect::Refuse { victims, .. } if victims.len() == 2));
+    // The nominated pod is retried although its own request fills the node.
+    assert!(matches!(only_effect_after(&mut world, &victim), Effect::Refuse { pod, .. } if pod.id.name == "urgent"));
 }
