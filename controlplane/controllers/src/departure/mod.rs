@@ -14,6 +14,7 @@ use trierarch_api::{Object, ObjectKey, Snapshot, Uid};
 
 use crate::action::{Action, Plan};
 use crate::endpoint_slice::{MANAGED_BY, MANAGER};
+use crate::index;
 use crate::node_facts::NodeFacts;
 use crate::resources::{ENDPOINT_SLICES, LEASES, NODES, PODS};
 use crate::runner::{Context, Controller};
@@ -112,19 +113,20 @@ impl Controller for Departures {
             let applied = applied_revision(&*context.view.get(&LEASES, LEASE_NAMESPACE, &node.name)?)?;
             (applied < revision && NodeFacts::of(node).is_ready).then_some(applied)
         };
-        // A node that lags for one pod probably lags for this one, which saves listing all nodes.
-        let likely = known
-            .or_else(|| draining.values().next())
-            .and_then(|other| context.view.get(&NODES, "", &other.awaited_node));
         // Nodes report at fixed intervals, so the one that has reported most recently is likely to catch up last.
-        let search = || {
+        let awaited = if let Some(totals) = index::node_totals(context.view) {
+            let mut behind = totals
+                .nodes_behind(revision)
+                .filter_map(|name| context.view.get(&NODES, "", name));
+            behind.find(|node| lagging_at(node).is_some())
+        } else {
             let nodes = context.view.list(&NODES, None).into_iter();
             let lagging = nodes.filter_map(|node| Some((lagging_at(&node)?, node)));
             lagging
                 .min_by_key(|(applied, _)| Reverse(*applied))
                 .map(|(_, node)| node)
         };
-        if let Some(node) = likely.filter(|node| lagging_at(node).is_some()).or_else(search) {
+        if let Some(node) = awaited {
             draining.insert(
                 key.clone(),
                 Draining {
@@ -144,7 +146,7 @@ impl Controller for Departures {
     }
 }
 
-fn applied_revision(lease: &Object) -> Option<u64> {
+pub(crate) fn applied_revision(lease: &Object) -> Option<u64> {
     struct Applied(Option<u64>);
     let read = || lease.value()["metadata"]["annotations"][APPLIED].as_str()?.parse().ok();
     lease.derived(|| Applied(read())).0

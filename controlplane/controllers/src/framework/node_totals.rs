@@ -1,11 +1,12 @@
 //! Sums over all nodes, which the [index](super::index) updates with each change so that no reconciliation has to visit
 //! the nodes. They may lag behind a snapshot, as the rest of the index does.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 
 use trierarch_api::snapshot::Change;
 use trierarch_api::{Object, Snapshot};
 
+use crate::departure::applied_revision;
 use crate::endpoint_slice::{NodeWeight, ZoneWeights};
 use crate::node_facts::NodeFacts;
 use crate::resources::{LEASES, NODES};
@@ -16,6 +17,8 @@ use crate::scale_to_zero::reports::{LEASE_NAMESPACE, NodeReport, ReportCounts, r
 pub(crate) struct NodeTotals {
     pub(crate) zones: ZoneWeights,
     pub(crate) reports: ReportCounts,
+    /// The ready nodes, by the revision of the EndpointSlices that they have applied.
+    by_applied: BTreeSet<(u64, String)>,
     /// What has been added to the sums, for each name that a Node or a node's Lease has.
     counted: HashMap<String, Counted>,
 }
@@ -24,6 +27,16 @@ pub(crate) struct NodeTotals {
 struct Counted {
     weight: Option<NodeWeight>,
     report: NodeReport,
+    applied: Option<u64>,
+}
+
+impl Counted {
+    fn applied_entry(&self, name: &str) -> Option<(u64, String)> {
+        Some((
+            self.applied.filter(|_| self.report.is_ready == Some(true))?,
+            name.to_owned(),
+        ))
+    }
 }
 
 impl NodeTotals {
@@ -49,6 +62,12 @@ impl NodeTotals {
         }
     }
 
+    /// Returns the ready nodes that have reported an earlier revision than this one, those with the latest first.
+    pub(crate) fn nodes_behind(&self, revision: u64) -> impl Iterator<Item = &str> {
+        let behind = self.by_applied.range(..(revision, String::new()));
+        behind.rev().map(|(_, name)| name.as_str())
+    }
+
     fn set_node(&mut self, name: &str, node: Option<&Object>) {
         isolate("index", node, || {
             let (weight, is_ready) = (
@@ -63,10 +82,14 @@ impl NodeTotals {
 
     fn set_lease(&mut self, name: &str, lease: Option<&Object>) {
         isolate("index", lease, || {
-            let new = lease.map(report);
+            let (new, applied) = (lease.map(report), lease.and_then(applied_revision));
             // Most writes of a Lease only renew it.
-            if self.counted.get(name).is_none_or(|counted| counted.report.lease != new) {
-                self.edit(name, |counted| counted.report.lease = new);
+            if self
+                .counted
+                .get(name)
+                .is_none_or(|counted| counted.report.lease != new || counted.applied != applied)
+            {
+                self.edit(name, |counted| (counted.report.lease, counted.applied) = (new, applied));
             }
         });
     }
@@ -75,7 +98,11 @@ impl NodeTotals {
         let mut counted = self.counted.remove(name).unwrap_or_default();
         counted.weight.iter().for_each(|weight| self.zones.remove(weight));
         self.reports.remove(&counted.report);
+        if let Some(entry) = counted.applied_entry(name) {
+            self.by_applied.remove(&entry);
+        }
         edit(&mut counted);
+        self.by_applied.extend(counted.applied_entry(name));
         counted.weight.iter().for_each(|weight| self.zones.add(weight));
         self.reports.add(&counted.report);
         if counted.report.is_ready.is_some() || counted.report.lease.is_some() {
@@ -85,6 +112,9 @@ impl NodeTotals {
 
     #[cfg(test)]
     pub(crate) fn is_empty(&self) -> bool {
-        self.counted.is_empty() && self.zones == ZoneWeights::default() && self.reports == ReportCounts::default()
+        self.counted.is_empty()
+            && self.by_applied.is_empty()
+            && self.zones == ZoneWeights::default()
+            && self.reports == ReportCounts::default()
     }
 }

@@ -17,6 +17,15 @@ pub(crate) fn selector(owner: &Object) -> LabelSelector {
     LabelSelector::from_json(&owner.value()["spec"]["selector"]).unwrap_or_else(|_unreadable| LabelSelector::nothing())
 }
 
+/// The result of [`selector`], kept with the owner.
+pub(crate) struct OwnerSelector(pub(crate) LabelSelector);
+
+impl OwnerSelector {
+    pub(crate) fn of(owner: &Object) -> Arc<Self> {
+        owner.derived(|| Self(selector(owner)))
+    }
+}
+
 /// Returns the objects that `owner` controls, that match its selector and for which `filter` returns true.
 ///
 /// # Errors

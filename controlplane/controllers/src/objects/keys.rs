@@ -5,6 +5,8 @@ use std::sync::Arc;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{GroupResource, Object, ObjectKey, Snapshot};
 
+use crate::children::OwnerSelector;
+
 pub(crate) fn all(view: &dyn Snapshot, resource: &GroupResource, namespace: Option<&str>) -> Vec<ObjectKey> {
     view.list(resource, namespace)
         .iter()
@@ -46,7 +48,11 @@ pub(crate) fn owners(
             Some(owner) if owner.kind == kind => {
                 keys.push(ObjectKey::new(resource.clone(), &child.namespace, &owner.name))
             }
-            None if may_be_adopted => keys.extend(all(view, resource, Some(&child.namespace))),
+            None if may_be_adopted => {
+                let mut owners = view.list(resource, Some(&child.namespace));
+                owners.retain(|owner| OwnerSelector::of(owner).0.matches(&child.labels));
+                keys.extend(owners.iter().map(|owner| owner.key()));
+            }
             _ => {}
         }
     }

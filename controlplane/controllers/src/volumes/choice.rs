@@ -1,14 +1,20 @@
 //! Chooses a volume for a claim without taking the only one that another claim of the same pod could use.
 
 use std::collections::BTreeSet;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
 
 use serde_json::Value;
 use trierarch_api::json::has;
-use trierarch_api::volumes::{CLAIMS, claim_names, mismatch};
+use trierarch_api::volumes::{CLAIMS, mismatch, size};
 use trierarch_api::{Object, Snapshot, matching};
 
-use crate::resources::PODS;
+use super::users::{self, PodClaims};
+use crate::index::{self, Tag};
+
+/// With more unbound claims than this, they spread over equally suitable volumes. If all chose the first by name, only
+/// one of their concurrent writes would succeed.
+const IN_ORDER_MAX: usize = 8;
 
 /// Returns the volume for `claim`. `reachable` holds the volumes that the claim's node can use, in the order of
 /// preference.
@@ -27,20 +33,29 @@ pub(super) fn choose<'a>(claim: &Object, reachable: &'a [Arc<Object>], view: &dy
         .iter()
         .map(|sibling| matching_volumes(sibling))
         .collect();
+    if candidates.is_empty() && index::count(view, &CLAIMS, Tag::Unbound).is_some_and(|count| count > IN_ORDER_MAX) {
+        let capacity = |index: usize| size(&reachable[index].value()["spec"]["capacity"]);
+        let smallest = claim_candidates.partition_point(|index| capacity(*index) <= capacity(preferred));
+        let hash = |volume: &Object| BuildHasherDefault::<DefaultHasher>::new().hash_one((&claim.uid.0, &volume.name));
+        let equals = claim_candidates[..smallest].iter().map(|index| &reachable[*index]);
+        return equals.min_by_key(|volume| hash(volume));
+    }
     candidates.push(claim_candidates);
     reachable.get(matching::assign(&candidates).pop().flatten().unwrap_or(preferred))
 }
 
 /// Returns the other unbound claims of the unscheduled pods that use `claim`.
 fn siblings(claim: &Object, view: &dyn Snapshot) -> Vec<Arc<Value>> {
-    let waiting = view
-        .list(&PODS, Some(&claim.namespace))
-        .into_iter()
-        .filter(|pod| pod.pod().has_claims && pod.pod().node.is_empty());
+    // The pod for which the scheduler has just selected the claim's node must be found.
+    let pods = if index::has_seen(view, claim) {
+        users::indexed(claim, view)
+    } else {
+        users::scanned(claim, view)
+    };
+    let waiting = pods.iter().filter(|pod| pod.pod().node.is_empty());
     let names: BTreeSet<String> = waiting
-        .map(|pod| claim_names(&pod.value()).collect::<Vec<_>>())
-        .filter(|names| names.contains(&claim.name))
-        .flatten()
+        .filter_map(|pod| PodClaims::of(pod))
+        .flat_map(|claims| claims.0.clone())
         .collect();
     let others = names
         .iter()

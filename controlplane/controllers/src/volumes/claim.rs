@@ -10,41 +10,24 @@ use trierarch_api::backups::restore_of;
 use trierarch_api::json::{at, has, str_field};
 use trierarch_api::volumes::{
     BUILT_IN, CLAIM_PROTECTION, CLASSES, DIRECTORY_PENDING, DIRECTORY_STATE, NO_PROVISIONER, SELECTED_NODE, VOLUMES,
-    claim_names, class_name, is_reserved_for, mismatch, size,
+    class_name, is_reserved_for, mismatch, size,
 };
 use trierarch_api::{Object, Snapshot, placement};
 
 use super::restored::Grant;
-use super::{binding, built_in, choice, kept, recycle};
+use super::{binding, built_in, choice, kept, recycle, users};
 use crate::action::{Action, Plan, Report, StatusWrite, reference};
 use crate::conditions;
-use crate::pod_facts::node;
-use crate::resources::{NODES, PODS};
+use crate::resources::NODES;
 
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 pub(super) const BOUND_BY_CONTROLLER: &str = "pv.kubernetes.io/bound-by-controller";
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 
-/// Returns the scheduled pods that use the claim.
-pub(crate) fn pods_using_claim(claim: &Object, view: &dyn Snapshot) -> Vec<Arc<Object>> {
-    let uses = |pod: &Value| !node(pod).is_empty() && claim_names(pod).any(|name| name == claim.name);
-    view.list(&PODS, Some(&claim.namespace))
-        .into_iter()
-        .filter(|pod| pod.pod().has_claims && uses(&pod.value()))
-        .collect()
-}
-
 pub(super) fn plan(claim: &Object, view: &dyn Snapshot, now: Timestamp) -> Plan {
     let value = claim.value();
     if claim.deletion_timestamp.is_some() {
-        // A pod with a deletion grace period of zero has terminated, and may only be waiting for the deletion of its
-        // ephemeral claim.
-        let is_free = pods_using_claim(claim, view)
-            .iter()
-            .all(|pod| pod.value()["metadata"]["deletionGracePeriodSeconds"] == 0);
-        let is_protected = claim.finalizers.iter().any(|finalizer| finalizer == CLAIM_PROTECTION);
-        return Vec::from_iter((is_free && is_protected).then(|| Action::remove_finalizer(claim, CLAIM_PROTECTION)))
-            .into();
+        return plan_deletion(claim, view);
     }
     let (name, was_bound) = (
         at(&value, "/spec/volumeName"),
@@ -80,28 +63,21 @@ pub(super) fn plan(claim: &Object, view: &dyn Snapshot, now: Timestamp) -> Plan 
     }
 }
 
-/// The claims of a pod that has not terminated. This is cached on the pod, because every claim searches all pods of its
-/// namespace.
-struct ClaimsInUse(Vec<String>);
-
-impl ClaimsInUse {
-    fn read(pod: &Value) -> Self {
-        let has_terminated = ["Succeeded", "Failed"].contains(&at(pod, "/status/phase"));
-        Self(claim_names(pod).filter(|_| !has_terminated).collect())
-    }
+/// Removes the protection of a deleted claim once no pod needs it.
+fn plan_deletion(claim: &Object, view: &dyn Snapshot) -> Plan {
+    // A pod with a deletion grace period of zero has terminated, and may only be waiting for the deletion of its
+    // ephemeral claim.
+    let needs_claim =
+        |pod: &Arc<Object>| !pod.pod().node.is_empty() && pod.value()["metadata"]["deletionGracePeriodSeconds"] != 0;
+    let may_remove = claim.finalizers.iter().any(|finalizer| finalizer == CLAIM_PROTECTION)
+        && !users::indexed(claim, view).iter().any(needs_claim)
+        && !users::scanned(claim, view).iter().any(needs_claim);
+    Vec::from_iter(may_remove.then(|| Action::remove_finalizer(claim, CLAIM_PROTECTION))).into()
 }
 
 /// Maintains the condition `Unused`, whose transition time shows for how long no pod has needed the claim.
 fn report_use(claim: &Object, view: &dyn Snapshot, now: Timestamp) -> Plan {
-    let uses = |pod: &Object| {
-        pod.derived(|| ClaimsInUse::read(&pod.spec_and_status()))
-            .0
-            .contains(&claim.name)
-    };
-    let is_used = view
-        .list(&PODS, Some(&claim.namespace))
-        .iter()
-        .any(|pod| pod.pod().has_claims && uses(pod));
+    let is_used = users::indexed(claim, view).iter().any(|pod| !pod.pod().is_finished());
     let explanation = if is_used {
         ("PodUsingPVC", "A pod is currently referencing this PVC")
     } else {
@@ -258,7 +234,7 @@ fn plan_provisioning(
         (NO_PROVISIONER, _) | (_, None) if has(annotations, SELECTED_NODE) => annotate(json!({SELECTED_NODE: null})),
         // A pod that was created with `nodeName` bypasses the scheduler, so its node is selected here.
         _ if waits_for_consumer => {
-            match pods_using_claim(claim, view)
+            match users::pods_using_claim(claim, view)
                 .iter()
                 .find_map(|pod| view.get(&NODES, "", &pod.pod().node))
                 .filter(|_| provisioner == BUILT_IN)

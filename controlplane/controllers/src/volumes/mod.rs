@@ -14,6 +14,7 @@ mod recycle;
 mod restored;
 #[cfg(test)]
 mod tests;
+mod users;
 mod volume;
 
 use trierarch_api::backups::RESTORES;
@@ -23,7 +24,7 @@ use trierarch_api::volumes::{ATTRIBUTES_CLASSES, CLAIMS, CLASSES, VOLUMES, claim
 use trierarch_api::{Object, ObjectKey, Snapshot};
 
 pub(crate) use self::binding::Binding;
-pub(crate) use self::claim::pods_using_claim;
+pub(crate) use self::users::{PodClaims, pods_using_claim};
 use crate::action::Plan;
 use crate::pod_facts::is_active;
 use crate::resources::{NODES, PODS};

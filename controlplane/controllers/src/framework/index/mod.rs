@@ -18,10 +18,11 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::volumes::{ATTACHMENTS, CLAIMS, VOLUMES};
 use trierarch_api::{GroupResource, IndexTerm, LabelSelector, Object, Snapshot};
 
+use crate::children::OwnerSelector;
 use crate::node_totals::NodeTotals;
 use crate::resources::{DEPLOYMENTS, ENDPOINT_SLICES, LEASES, NODES, PODS, REPLICA_SETS, SERVICES};
 use crate::runner::isolate;
-use crate::volumes::Binding;
+use crate::volumes::{Binding, PodClaims};
 use crate::{attachments, endpoint_slice, scale_to_zero, service_pods};
 
 static RESOURCES: [GroupResource; 9] = [
@@ -48,6 +49,8 @@ pub(crate) enum Tag<'a> {
     /// Pods and ReplicaSets in this namespace that have no controller.
     Orphan(&'a str),
     FinishedPod,
+    /// Pods that use the claim with this namespace and name.
+    UsesClaim(&'a str, &'a str),
     /// Deployments that scale to zero, in one namespace or in any, and the EndpointSlices that are marked for them.
     ScalesToZero(Option<&'a str>),
     /// Services that publish the nodes' addresses, or whose topology hints depend on the nodes.
@@ -162,6 +165,9 @@ impl Index {
             if object.pod().is_finished() {
                 add(Tag::FinishedPod);
             }
+            for claim in PodClaims::of(object).iter().flat_map(|claims| &claims.0) {
+                add(Tag::UsesClaim(namespace, claim));
+            }
             for (key, value) in object.labels.iter().filter(|_| *resource == PODS) {
                 add(Tag::Label(namespace, key, value));
             }
@@ -243,7 +249,10 @@ pub(crate) fn count(view: &dyn Snapshot, resource: &GroupResource, tag: Tag<'_>)
 /// Returns the objects that may have a tag, in key order.
 pub(crate) fn tagged(view: &dyn Snapshot, resource: &GroupResource, tag: Tag<'_>) -> Vec<Arc<Object>> {
     let namespace = match tag {
-        Tag::Label(namespace, ..) | Tag::Selects(namespace, ..) | Tag::Orphan(namespace) => Some(namespace),
+        Tag::Label(namespace, ..)
+        | Tag::Selects(namespace, ..)
+        | Tag::Orphan(namespace)
+        | Tag::UsesClaim(namespace, _) => Some(namespace),
         Tag::ScalesToZero(namespace) => namespace,
         _ => None,
     };
@@ -302,7 +311,7 @@ pub(crate) fn services_selecting(view: &dyn Snapshot, pod: &Object) -> Vec<Arc<O
 /// Returns the objects that `owner` may control or adopt, in key order. Those that it controls come from the store's
 /// index, which never lags, so an owner cannot create a child twice.
 pub(crate) fn claimable(view: &dyn Snapshot, resource: &GroupResource, owner: &Object) -> Vec<Arc<Object>> {
-    let Some(mut found) = lookup(view, resource, Tag::Orphan(&owner.namespace)) else {
+    let Some(mut found) = adoptable(view, resource, owner) else {
         return view.list(resource, Some(&owner.namespace));
     };
     let owned = view.by_term(resource, Some(&owner.namespace), &IndexTerm::Owner(owner.uid.clone()));
@@ -314,4 +323,17 @@ pub(crate) fn claimable(view: &dyn Snapshot, resource: &GroupResource, owner: &O
     found.sort_by(|left, right| left.name.cmp(&right.name));
     found.dedup_by(|left, right| left.name == right.name);
     found
+}
+
+/// Returns the orphans in the owner's namespace, or the pods with one label of its selector if those are fewer. A
+/// ReplicationController's selector has no `matchLabels`, so it always gets the orphans.
+fn adoptable(view: &dyn Snapshot, resource: &GroupResource, owner: &Object) -> Option<Vec<Arc<Object>>> {
+    let orphans = Tag::Orphan(&owner.namespace);
+    if *resource != PODS || count(view, resource, orphans)? == 0 {
+        return lookup(view, resource, orphans);
+    }
+    let selector = OwnerSelector::of(owner);
+    let labels = exact_labels(&selector.0).map(|(key, value)| Tag::Label(&owner.namespace, key, value));
+    let rarest = labels.chain([orphans]).min_by_key(|tag| count(view, resource, *tag))?;
+    lookup(view, resource, rarest)
 }

@@ -4,10 +4,11 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use trierarch_api::ObjectKey;
+use trierarch_api::departure::APPLIED;
 use trierarch_api::kinds::service::TOPOLOGY_MODE;
 use trierarch_api::merge::json::merge;
 use trierarch_api::scale_to_zero::REPORT;
-use trierarch_api::volumes::{BUILT_IN, SELECTED_NODE};
+use trierarch_api::volumes::{BUILT_IN, CLAIM_PROTECTION, SELECTED_NODE};
 
 use super::*;
 use crate::action::{Action, Plan};
@@ -15,6 +16,7 @@ use crate::attachments::Attachments;
 use crate::cached_snapshot::CachedSnapshot;
 use crate::cluster::{Cluster, Notice};
 use crate::daemon_set::DaemonSets;
+use crate::departure::Departures;
 use crate::deployment::DeploymentController;
 use crate::endpoint_slice::{EndpointSliceController, MANAGED_BY, MANAGER, SERVICE_NAME, ZoneWeights};
 use crate::fake::{CountingView, FakeCluster};
@@ -400,7 +402,10 @@ fn a_disk_is_not_attached_to_a_second_node_while_the_index_lacks_the_first_attac
     let (mut indexed, controller) = (Indexed::new(), Attachments::default());
     let key = disk_key(&indexed.volume("v", "x", Some(&indexed.claim("c", "x"))));
     indexed.pod("n2", "c");
+    indexed.pod("n1", "c");
     indexed.catch_up();
+    // The index keeps this name, so it finds the pod when it is created again.
+    indexed.remove(&PODS, "on-n1");
     for _ in 0..3 {
         indexed.cluster.apply(indexed.decide(&controller, &key).0).unwrap();
         indexed.pod("n1", "c");
@@ -440,6 +445,137 @@ fn a_claim_that_is_newer_than_the_index_finds_its_volume() {
         matches!(&plan.actions[..], [Action::Patch { key, .. }] if *key == volume),
         "{plan:?}"
     );
+}
+
+#[test]
+fn binding_and_attaching_a_claim_does_not_visit_the_pods_of_other_claims() {
+    let visits = |others: usize| {
+        let (mut indexed, attachments) = (Indexed::new(), Attachments::default());
+        for number in 0..others {
+            indexed.pod(&format!("other-{number}"), &format!("other-{number}"));
+        }
+        let [volume, _] = ["v", "w"].map(|name| indexed.volume(name, "x", None));
+        let keys = [
+            (&Volumes as &dyn Controller, indexed.claim("c", "x").key()),
+            (&attachments, disk_key(&volume)),
+        ];
+        indexed.pod("n", "c");
+        let mut total = 0;
+        for (controller, key) in keys.iter().cycle().take(10) {
+            indexed.catch_up();
+            let (plan, count) = indexed.decide(*controller, key);
+            indexed.cluster.apply(plan).unwrap();
+            total += count;
+        }
+        assert_eq!(
+            indexed.cluster.list(&CLAIMS)[0].value()["status"]["conditions"][0]["reason"],
+            "PodUsingPVC"
+        );
+        assert_eq!(indexed.cluster.list(&ATTACHMENTS).len(), 1);
+        total
+    };
+    assert_eq!(visits(3), visits(20));
+}
+
+#[test]
+fn a_deleted_claim_is_protected_by_a_pod_that_the_index_lacks() {
+    let mut indexed = Indexed::new();
+    let key = indexed.claim("c", "x").key();
+    indexed.cluster.change(&key, |claim| {
+        claim["metadata"]["finalizers"] = json!([CLAIM_PROTECTION])
+    });
+    indexed
+        .cluster
+        .apply(Action::delete(&indexed.cluster.list(&CLAIMS)[0]).into())
+        .unwrap();
+    indexed.catch_up();
+    assert_eq!(indexed.decide(&Volumes, &key).0.actions.len(), 1);
+    indexed.pod("n", "c");
+    assert!(indexed.decide(&Volumes, &key).0.is_empty());
+}
+
+#[test]
+fn many_claims_spread_over_the_smallest_volumes() {
+    let mut indexed = Indexed::new();
+    let claims = Vec::from_iter((0..40).map(|number| {
+        indexed.volume(&format!("small-{number}"), "x", None);
+        let large = indexed.volume(&format!("large-{number}"), "x", None).key();
+        indexed
+            .cluster
+            .change(&large, |volume| volume["spec"]["capacity"]["storage"] = json!("2Gi"));
+        indexed.claim(&format!("c-{number}"), "x").key()
+    }));
+    indexed.catch_up();
+    let chosen = BTreeSet::from_iter(
+        claims
+            .iter()
+            .map(|claim| match &indexed.decide(&Volumes, claim).0.actions[..] {
+                [Action::Patch { key, .. }] => key.name.clone(),
+                other => panic!("{other:?}"),
+            }),
+    );
+    assert!(
+        chosen.len() > 10 && chosen.iter().all(|name| name.starts_with("small")),
+        "{chosen:?}"
+    );
+}
+
+#[test]
+fn draining_a_pod_awaits_every_ready_node_without_visiting_all() {
+    let visits = |nodes: usize| {
+        let (mut indexed, departures) = (Indexed::new(), Departures::default());
+        let report = |indexed: &Indexed, node: &str, revision: u64| {
+            let metadata = json!({"namespace": LEASE_NAMESPACE, "annotations": {APPLIED: revision.to_string()}});
+            indexed.put(
+                &format!("coordination.k8s.io/v1 Lease {node}"),
+                json!({"metadata": metadata}),
+            );
+        };
+        let names =
+            Vec::from_iter((0..nodes).map(|number| indexed.node(&format!("n{number}"), "a", number > 0).name.clone()));
+        names.iter().for_each(|name| report(&indexed, name, 0));
+        let pod = indexed.pod("n1", "c");
+        indexed.cluster.apply(Action::delete(&pod).into()).unwrap();
+        let endpoint =
+            json!({"addresses": ["10.0.0.1"], "conditions": {"terminating": true}, "targetRef": {"uid": pod.uid.0}});
+        let slice = indexed.cluster.change(&indexed.service()[1].key(), |slice| {
+            slice["endpoints"] = json!([endpoint])
+        });
+        let mut most = 0;
+        for name in &names[1..] {
+            indexed.catch_up();
+            let (plan, count) = indexed.decide(&departures, &pod.key());
+            assert!(plan.is_empty(), "{name} has not applied the slice");
+            most = most.max(count);
+            report(&indexed, name, slice.resource_version);
+        }
+        // The index lacks the last report.
+        let (plan, count) = indexed.decide(&departures, &pod.key());
+        assert_eq!(plan.actions.len(), 1);
+        most.max(count)
+    };
+    assert_eq!(visits(3), visits(20));
+}
+
+#[test]
+fn an_owner_ignores_the_orphans_that_it_does_not_select() {
+    let mut indexed = Indexed::new();
+    let set = indexed.daemon_set(&json!({}));
+    indexed.catch_up();
+    for number in 0..5 {
+        indexed.put(
+            &format!("v1 Pod other-{number}"),
+            json!({"spec": template("Always")["spec"]}),
+        );
+    }
+    let selected = indexed.put("v1 Pod selected", template("Always"));
+    let changes = indexed.catch_up();
+    let wakes = changes
+        .iter()
+        .map(|change| indexed.read(|view| woken(&DaemonSets, change, view)).0.len());
+    assert_eq!(Vec::from_iter(wakes), [0, 0, 0, 0, 0, 1]);
+    let (found, _) = indexed.read(|view| claimable(view, &PODS, &set));
+    assert_eq!(Vec::from_iter(found.iter().map(|pod| pod.key())), [selected.key()]);
 }
 
 #[test]
