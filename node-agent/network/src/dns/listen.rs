@@ -23,6 +23,8 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
 const QUERIES_MAX: usize = 1000;
 /// The maximum number of open TCP connections: in total, and per client.
 pub(crate) const CONNECTIONS_MAX: (usize, usize) = (1000, 100);
+/// How many other ports are tried if the one that the kernel has chosen for TCP is in use for UDP.
+const PORT_RETRIES_MAX: usize = 64;
 
 /// A query as it was received.
 #[derive(Debug)]
@@ -97,14 +99,21 @@ pub struct Sockets {
 }
 
 impl Sockets {
-    /// Binds the sockets in the calling thread's network namespace.
+    /// Binds the sockets in the calling thread's network namespace. Port 0 selects one that is free for both protocols.
     ///
     /// # Errors
     /// Returns an error if the address is in use or not available.
     pub(crate) fn bind(address: SocketAddr) -> io::Result<Sockets> {
-        let tcp = std::net::TcpListener::bind(address)?;
-        let udp = std::net::UdpSocket::bind(tcp.local_addr()?)?;
-        Sockets::new(tcp, udp)
+        // These listeners stay open, so that the kernel does not choose their ports again.
+        let mut rejected = Vec::new();
+        loop {
+            let tcp = std::net::TcpListener::bind(address)?;
+            let may_retry = address.port() == 0 && rejected.len() < PORT_RETRIES_MAX;
+            match std::net::UdpSocket::bind(tcp.local_addr()?) {
+                Err(error) if may_retry && error.kind() == io::ErrorKind::AddrInUse => rejected.push(tcp),
+                udp => return Sockets::new(tcp, udp?),
+            }
+        }
     }
 
     fn new(tcp: std::net::TcpListener, udp: std::net::UdpSocket) -> io::Result<Sockets> {

@@ -196,3 +196,21 @@ fn pods_resolve_through_a_loopback_resolver_on_the_host() {
         assert_eq!(addresses(&response), [Ipv4Addr::new(192, 0, 2, 7)], "{policy:?}");
     }
 }
+
+#[test]
+fn port_zero_selects_a_port_that_is_also_free_for_udp() {
+    let (space, ports) = (Space::new(), 40_000..40_020);
+    space.look("ip", &["link", "set", "lo", "up"]);
+    space.block_on(async {
+        let range = format!("{} {}", ports.start, ports.end - 1);
+        std::fs::write("/proc/sys/net/ipv4/ip_local_port_range", range).unwrap();
+        let address = |port| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+        let taken = (ports.start + 1..ports.end).map(|port| std::net::UdpSocket::bind(address(port)).unwrap());
+        let _taken = Vec::from_iter(taken);
+
+        assert!(DnsServer::bind(address(ports.start + 1)).await.is_err());
+        let sockets = DnsServer::bind(address(0)).await.unwrap();
+        assert_eq!(sockets.address().port(), ports.start);
+        assert!(DnsServer::bind(address(0)).await.is_err(), "no port is left");
+    });
+}
