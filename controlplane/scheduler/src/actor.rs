@@ -16,6 +16,7 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 use trierarch_api::ApiError;
+use trierarch_api::json::items;
 use trierarch_api::status::Reason;
 
 use crate::cluster::{Notice, SchedulerCluster};
@@ -423,6 +424,13 @@ async fn evict(cluster: &dyn SchedulerCluster, pod: &PodInfo, victim: &PodInfo, 
     record_event(cluster, victim, "Preempted", &message, now, serial).await;
 }
 
+/// Returns the time at which a pod's `PodScheduled` condition became false. A new reason or message does not change it.
+fn unscheduled_since(status: &Value) -> Option<&str> {
+    let condition =
+        items(status, "conditions").find(|one| one["type"] == "PodScheduled" && one["status"] == "False")?;
+    condition["lastTransitionTime"].as_str()
+}
+
 async fn mark_unscheduled(
     cluster: &dyn SchedulerCluster,
     pod: &PodInfo,
@@ -437,6 +445,9 @@ async fn mark_unscheduled(
     let pods = trierarch_api::GroupResource::new("", "pods");
     if let Some(stored) = cluster.snapshot().get(&pods, &pod.id.namespace, &pod.id.name) {
         status["conditions"][0]["observedGeneration"] = stored.generation.into();
+        if let Some(since) = unscheduled_since(&stored.spec_and_status()["status"]) {
+            status["conditions"][0]["lastTransitionTime"] = since.into();
+        }
     }
     if let Some(node) = nominate {
         status["nominatedNodeName"] = json!(node);

@@ -245,6 +245,21 @@ async fn a_repeated_failure_is_counted_in_one_event_across_leaders() {
 }
 
 #[actix::test]
+async fn a_repeated_failure_keeps_the_time_of_the_first() {
+    let (cluster, mut pending) = (Arc::new(Fake::default()), pod("pending"));
+    let first = "2020-01-01T00:00:00Z";
+    pending["status"] =
+        json!({"conditions": [{"type": "PodScheduled", "status": "False", "lastTransitionTime": first}]});
+    cluster.put(PODS, &pending);
+    let _running = cluster.start().await;
+    let is_marked = |cluster: &Fake| !cluster.statuses.lock().is_empty();
+    cluster.wait_until("the pod is marked unschedulable", is_marked).await;
+    let condition = cluster.statuses.lock()[0]["status"]["conditions"][0].clone();
+    assert_eq!(condition["reason"], "Unschedulable");
+    assert_eq!(condition["lastTransitionTime"], first);
+}
+
+#[actix::test]
 async fn a_burst_is_bound_on_several_threads() {
     let (cluster, max_in_flight) = (Arc::new(Fake::default()), Config::default().in_flight_max);
     let names: Vec<String> = (0..max_in_flight + 20).map(|number| number.to_string()).collect();
