@@ -123,6 +123,18 @@
 - kinds: ["SelfSubjectRulesReview.*"]
   differences: ["response /status/nonResourceRules[]/*", "response /status/resourceRules[]/*"]
   reason: The order of the rules is unspecified, and Kubernetes returns them in the order of a hash map.
+- kinds: [Namespace]
+  differences: ["response /metadata/finalizers[]"]
+  request: "Delete*"
+  kubernetes: '"foregroundDeletion"'
+  ours: '"example.com/one"'
+  reason: When a deletion adds a finalizer to a namespace, Kubernetes stores its finalizers in the order of a hash map.
+- kinds: [Namespace]
+  differences: ["response /metadata/finalizers[]"]
+  request: "Delete*"
+  kubernetes: '"example.com/one"'
+  ours: '"foregroundDeletion"'
+  reason: This is the other position of the same two finalizers.
 - kinds: ["CSINode.*"]
   differences: ["response /metadata/managedFields/*/f:spec"]
   kubernetes: '{"f:drivers":{}}'
@@ -217,7 +229,11 @@
   differences: ["code 400 instead of 201 Create */openAPIV3Schema/items"]
   reason: Kubernetes silently discards an `items` that is neither a schema nor a list.
 - kinds: ["CustomResourceDefinition.*"]
-  differences: ["refused spec.names.kind Invalid", "extra-error spec.names.kind Invalid", "extra-error spec.scope Invalid"]
+  differences:
+    - refused spec.names.kind Invalid
+    - refused spec.scope Invalid
+    - extra-error spec.names.kind Invalid
+    - extra-error spec.scope Invalid
   ours: "*field is immutable*"
   reason: Our definitions are established at once. Kubernetes allows these changes in the moment before it does that.
 - kinds: ["CustomResourceDefinition.*", "APIService.*"]
