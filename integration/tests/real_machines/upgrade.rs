@@ -78,7 +78,10 @@ fn roll(program: &str, name: &str, machines: u8) -> Result<()> {
         until("writes", TIMEOUT, || load.all_clients_wrote(10, began))?;
         run_on(
             number,
-            &format!("install {program} /usr/bin/trierarch; systemctl restart trierarch-server trierarch-agent"),
+            &format!(
+                "install {program} /usr/bin/trierarch
+                systemctl restart trierarch-server; systemctl restart trierarch-agent"
+            ),
         )?;
         kubectl(number, "get --raw /readyz")?;
         kubectl(

@@ -83,7 +83,8 @@ upgrade() { # DIGEST UNIT_TEXT...
   replace
   systemctl daemon-reload
   echo "time=$(date -u +%FT%T.%NZ)"
-  systemctl restart $(printf 'trierarch-%s.service ' $roles)
+  # Restarted together, the agent would stay stopped until the master has stopped, which can take several seconds.
+  for role in $roles; do systemctl restart "trierarch-$role.service"; done
   processes
 }
 
