@@ -36,6 +36,9 @@ use trierarch_integration::wait::{now, until};
 const TIMEOUT: Duration = Duration::from_secs(90);
 const INSIDE: &str = "--inside";
 const INSTALL: &str = "apt-get install -y /media/trierarch.deb";
+/// Succeeds if the agent was still running when the master last started.
+const RESTARTED_IN_TURN: &str = "test $(systemctl show --value -p ActiveExitTimestampMonotonic trierarch-agent) \
+    -gt $(systemctl show --value -p ActiveEnterTimestampMonotonic trierarch-server)";
 /// The kubectl arguments that list the demo's pods with their nodes and containers.
 const PODS: &str = "get pods -l app=hello --no-headers \
     -o 'custom-columns=:.spec.nodeName,:.metadata.uid,:.metadata.deletionTimestamp,:.status.containerStatuses[0].containerID' | tr -s ' '";
@@ -432,6 +435,7 @@ fn new_package(_: &mut Lan) -> Result<()> {
             .all(|new| before.split_whitespace().all(|old| old != new)),
         "{before} still run"
     );
+    run_on(2, RESTARTED_IN_TURN)?;
     // This pod starts only if the restarted agent works.
     retry_on(
         2,

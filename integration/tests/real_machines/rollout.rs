@@ -1,11 +1,12 @@
 //! Tests `trierarch machines upgrade` under load, on a cluster that an older release has set up with `machines add`.
 
 use anyhow::{Result, ensure};
+use trierarch_integration::cluster::fail;
 use trierarch_integration::load::Load;
 use trierarch_integration::wait::{now, until};
 
-use crate::lan::{Lan, fails_on, media, retry_on, run_on};
-use crate::{INSTALL, Step, TIMEOUT, kubectl, node_port_reaches_all_pods, policy};
+use crate::lan::{Lan, fails_on, machine, media, retry_on, run_on};
+use crate::{INSTALL, RESTARTED_IN_TURN, Step, TIMEOUT, kubectl, node_port_reaches_all_pods, policy, printed_command};
 
 pub(crate) const STEPS: &[(&str, Step)] = &[
     ("the_older_release_sets_up_four_machines", older_cluster),
@@ -25,8 +26,12 @@ fn on_all(script: &str) -> Result<Vec<String>> {
     (1..=4).map(|number| run_on(number, script)).collect()
 }
 
+fn runs(program: &str) -> String {
+    format!("pids=$({PIDS}); for pid in $pids; do cmp /proc/$pid/exe {program}; done")
+}
+
 fn runs_new_program() -> String {
-    format!("pids=$({PIDS}); for pid in $pids; do cmp /proc/$pid/exe /media/new/usr/bin/trierarch; done")
+    runs("/media/new/usr/bin/trierarch")
 }
 
 fn older_cluster(lan: &mut Lan) -> Result<()> {
@@ -94,6 +99,7 @@ fn upgrade(_: &mut Lan) -> Result<()> {
     let load = Load::start(&media().join("by-m1"), "rollout", 2)?;
     until("writes", TIMEOUT, || load.all_clients_wrote(10, began))?;
 
+    go_back_after_a_failed_restart()?;
     run_on(
         2,
         "trierarch raft transfer 1; cp /etc/trierarch/server.env .; echo OPTIONS=--wrong >/etc/trierarch/server.env",
@@ -115,6 +121,7 @@ fn upgrade(_: &mut Lan) -> Result<()> {
     until("writes", TIMEOUT, || load.all_clients_wrote(10, upgraded))?;
     println!("     {}", load.finish()?.check()?);
     on_all(&runs_new_program())?;
+    (1..=3).try_for_each(|number| run_on(number, RESTARTED_IN_TURN).map(drop))?;
     on_all("cmp /media/older $(readlink -f /usr/local/bin/trierarch).previous")?;
     run_on(1, &format!("{UPGRADE} | grep -c 'up to date' | grep -x 4"))?;
     run_on(2, "grep OWN /etc/systemd/system/trierarch-agent.service")?;
@@ -127,6 +134,30 @@ fn upgrade(_: &mut Lan) -> Result<()> {
     let after = (containers()?, on_all(processes)?);
     ensure!(after == before, "containers were touched:\n{before:?}\n{after:?}");
     Ok(())
+}
+
+/// If systemd cannot start the new master, the agent keeps running, and the printed command restores the old program.
+fn go_back_after_a_failed_restart() -> Result<()> {
+    let (settings, agent) = (
+        "/etc/systemd/system/trierarch-server.service.d",
+        "systemctl show -p MainPID --value trierarch-agent",
+    );
+    run_on(
+        2,
+        &format!(
+            r"trierarch raft transfer 1; mkdir {settings}
+            printf '[Service]\nExecStartPre=/bin/false\nRestart=no\n' >{settings}/fail.conf"
+        ),
+    )?;
+    let before = run_on(2, agent)?;
+    let printed = fail(&mut machine(&["on", "1", UPGRADE]))?;
+    ensure!(printed.contains("Failed: m2, which has the new program"), "{printed}");
+    ensure!(run_on(2, agent)? == before, "the agent of m2 was restarted");
+    run_on(2, &format!("rm -r {settings}; systemctl daemon-reload"))?;
+    run_on(2, printed_command(&printed, "mv ")?)?;
+    run_on(2, RESTARTED_IN_TURN)?;
+    retry_on(2, &runs("/media/older"))?;
+    retry_on(2, &kubectl("get --raw /readyz")).map(drop)
 }
 
 fn firewall(_: &mut Lan) -> Result<()> {

@@ -329,17 +329,16 @@ fn describe_failed(
         ..
     }: &Target,
 ) -> String {
-    let units = Vec::from_iter(
-        remote
-            .roles
-            .iter()
-            .map(|role| format!("trierarch-{}", role.command_name())),
-    )
-    .join(" ");
+    // The services restart in turn, as in `upgrade` of remote.sh.
+    let restarts: String = remote
+        .roles
+        .iter()
+        .map(|role| format!(" && systemctl restart trierarch-{}", role.command_name()))
+        .collect();
     let state = match remote.call("probe", &[]) {
-        Ok(facts) if facts.all("digest").contains(&program.digest.as_str()) => format!(
-            "has the new program. To go back, run there:\n  mv {path}.previous {path} && systemctl restart {units}"
-        ),
+        Ok(facts) if facts.all("digest").contains(&program.digest.as_str()) => {
+            format!("has the new program. To go back, run there:\n  mv {path}.previous {path}{restarts}")
+        }
         Ok(_) => "still has its old program".to_owned(),
         Err(_) => return format!("Failed: {name}, which does not respond and may have either program\n"),
     };
