@@ -41,14 +41,14 @@ pub(crate) fn retry_on(number: u8, script: &str) -> Result<String> {
     Ok(until(script, TIMEOUT, || run_on(number, script))?.0)
 }
 
-/// Checks that a script fails on a machine, with an error that contains `reason`.
-pub(crate) fn fails_on(number: u8, script: &str, reason: &str) -> Result<()> {
+/// Checks that a script fails on a machine, with an error that contains `reason`, and returns the error.
+pub(crate) fn fails_on(number: u8, script: &str, reason: &str) -> Result<String> {
     let stderr = fail(&mut machine(&["on", &number.to_string(), script]))?;
     ensure!(
         stderr.contains(reason),
         "the error of {script} does not contain {reason:?}: {stderr}"
     );
-    Ok(())
+    Ok(stderr)
 }
 
 /// Checks the journal of a running machine for panics, including those of earlier boots and their shutdowns.

@@ -336,7 +336,7 @@ fn images(_: &mut Lan) -> Result<()> {
             r"{other}; sed -n 's/.*token: \(.*\)/\1\r/p' pod | {login}; {pull}; stat -c %a .config/trierarch/auth.json | grep -x 600"
         ),
     )?;
-    fails_on(5, &format!("{other}; trierarch logout api.test:6443; {pull}"), "401")
+    fails_on(5, &format!("{other}; trierarch logout api.test:6443; {pull}"), "401").map(drop)
 }
 
 fn health(_: &mut Lan) -> Result<()> {

@@ -1,11 +1,10 @@
 //! Tests `trierarch machines upgrade` under load, on a cluster that an older release has set up with `machines add`.
 
 use anyhow::{Result, ensure};
-use trierarch_integration::cluster::fail;
 use trierarch_integration::load::Load;
 use trierarch_integration::wait::{now, until};
 
-use crate::lan::{Lan, fails_on, machine, media, retry_on, run_on};
+use crate::lan::{Lan, fails_on, media, retry_on, run_on};
 use crate::{INSTALL, RESTARTED_IN_TURN, Step, TIMEOUT, kubectl, node_port_reaches_all_pods, policy, printed_command};
 
 pub(crate) const STEPS: &[(&str, Step)] = &[
@@ -150,8 +149,7 @@ fn go_back_after_a_failed_restart() -> Result<()> {
         ),
     )?;
     let before = run_on(2, agent)?;
-    let printed = fail(&mut machine(&["on", "1", UPGRADE]))?;
-    ensure!(printed.contains("Failed: m2, which has the new program"), "{printed}");
+    let printed = fails_on(1, UPGRADE, "Failed: m2, which has the new program")?;
     ensure!(run_on(2, agent)? == before, "the agent of m2 was restarted");
     run_on(2, &format!("rm -r {settings}; systemctl daemon-reload"))?;
     run_on(2, printed_command(&printed, "mv ")?)?;
