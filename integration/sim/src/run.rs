@@ -28,7 +28,7 @@ const BOOTSTRAP_TIMEOUT_MS: u64 = 60_000;
 /// A run counts as stuck if its simulated time does not advance for this much real time. Simulated time stops while a
 /// member computes.
 const STUCK_AFTER: Duration = Duration::from_secs(20);
-const STUCK: &str = "a member is stuck in a busy loop";
+const STUCK: &str = "simulated time has stopped: a member is stuck in a busy loop, or the machine is overloaded";
 /// The time within which the group must make progress and converge after all faults have healed.
 const RECOVERY_MAX_MS: u64 = 30_000;
 
