@@ -478,6 +478,7 @@ mod tests {
             include_str!("../tests/released/cd99fc9/command-line.txt"),
             include_str!("../tests/released/5025015/command-line.txt"),
             include_str!("../tests/released/1947cde7/command-line.txt"),
+            include_str!("../tests/released/b3795c48/command-line.txt"),
         ];
         for line in releases.into_iter().flat_map(str::lines) {
             let (options, command_path): (Vec<_>, Vec<_>) =

@@ -65,6 +65,7 @@ macro_rules! tests_of_release {
 tests_of_release!(release_cd99fc9, "cd99fc9");
 tests_of_release!(release_5025015, "5025015");
 tests_of_release!(release_1947cde7, "1947cde7");
+tests_of_release!(release_b3795c48, "b3795c48");
 
 fn unpacked(release: &Release) -> (TempDir, Bundle) {
     let _installed = rustls::crypto::ring::default_provider().install_default();
