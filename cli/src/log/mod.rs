@@ -57,7 +57,7 @@ const RAFT_NOISE: &[&str] = &[
     "ReplicationCore recv RPCError",
     "error replication to target",
     " replication to target=",
-    "failed to send a heartbeat",
+    " heartbeat failed;",
     "backoff exhausted",
     "update progress error",
     // Raft has stopped.

@@ -102,7 +102,7 @@ pub(crate) fn extends_leader_lease(silence: Duration, timers: Timers, activity: 
     activity != Activity::Busy && silence < missed_after(timers, activity)
 }
 
-/// Returns how long the leader must be silent before openraft's ticks are enabled.
+/// Returns how long the leader must be silent before openraft's election timer is enabled.
 ///
 /// While idle, this is the time at which a member with the random election timeout `idle_election_timeout` would
 /// normally become a candidate, plus the increase of the heartbeat interval. The margin for lost or late heartbeats

@@ -1,13 +1,9 @@
-//! Controls when openraft ticks. On each tick, openraft checks whether a heartbeat is due or the leader has been silent
-//! for too long. By default it would tick five times per heartbeat interval and wake an otherwise idle process each
-//! time.
-//!
-//! A follower therefore disables ticks until an election is possible. The leader disables them too, and this module
-//! triggers its heartbeats. The timing is unchanged, except that heartbeats are on time instead of up to a tick late.
-//! While nothing is written, both use longer intervals: see [`crate::election::idle_heartbeat`].
+//! Decides when the leader sends heartbeats and when openraft's election timer runs. openraft's own intervals are fixed,
+//! but ours are longer while nothing is written: see [`crate::election::idle_heartbeat`]. A follower therefore disables
+//! the timer until an election is possible, and this module triggers the leader's heartbeats.
 //!
 //! If a member wakes up far too late, its host was paused or overloaded, and messages from the leader may be waiting
-//! unread. It then waits for one heartbeat interval, once, before it enables ticks.
+//! unread. It then waits for one heartbeat interval, once, before it enables the timer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,8 +19,8 @@ use crate::runtime::{clock, realtime};
 /// A wake-up that is this late suggests that the member had to wait for a CPU.
 const LATE_MIN: Duration = Duration::from_millis(20);
 
-/// The normal heartbeat interval, the current heartbeat interval, and how long the leader may be silent before ticks
-/// are enabled.
+/// The normal heartbeat interval, the current heartbeat interval, and how long the leader may be silent before the
+/// election timer is enabled.
 #[derive(Clone, Copy, Debug)]
 struct Intervals {
     heartbeat: Duration,
@@ -63,7 +59,7 @@ fn next_action(is_leader: bool, silence: Duration, late: Duration, intervals: In
     }
 }
 
-/// Enables openraft's ticks or sends heartbeats, as needed, until the store closes.
+/// Enables openraft's election timer or sends heartbeats, as needed, until the store closes.
 pub(crate) async fn run_tick_loop(core: Arc<Core>) {
     let mut leadership = core.leadership.clone();
     let timer = Timer::new(&core.config.environment);
@@ -92,7 +88,8 @@ pub(crate) async fn run_tick_loop(core: Arc<Core>) {
             timeout: idle_heartbeat::timeout(timers, idle_election_timeout),
         };
         let (action, pause) = next_action(leader == Some(core.config.node_id), silence, late, intervals);
-        core.set_ticking(action == TickAction::Tick);
+        // On a leader, the timer runs only during a leadership transfer, and ends one that has failed.
+        core.set_election_timer(matches!(action, TickAction::Tick | TickAction::SendHeartbeat));
         if action == TickAction::SendHeartbeat
             && !core.faults().is_paused()
             && !(activity == Activity::Quiet && core.repeat_heartbeat())

@@ -2,21 +2,20 @@
 //!
 //! Once a transfer starts, openraft stops sending heartbeats and accepting entries, and the transfer cannot be
 //! cancelled. If the successor does not take over, the group has no leader until an election timeout expires. The
-//! successor must therefore first show that it is ready. Because the old leader may be the only member that can be
-//! elected, its Raft instance is restarted if no other member replaces it in time.
+//! successor must therefore first show that it is ready. After that timeout, the old leader may become a candidate
+//! too.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::command::{NodeId, Term};
+use crate::command::NodeId;
 use crate::core::Core;
 use crate::network::messages::{Request, Response};
 use crate::raft_types::{LogId, Metrics};
 use crate::replication::members::live_peers;
 use crate::runtime::clock;
-use crate::runtime::task;
-use crate::types::{Leadership, StoreError};
+use crate::types::StoreError;
 
 /// How long a successor may take to respond and to catch up.
 const READY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -77,12 +76,9 @@ impl Core {
             Ok(successor) => successor,
             Err(response) => return response,
         };
-        let term = self.leadership.borrow().term;
         if self.raft().trigger().transfer_leader(successor).await.is_err() {
             return Response::NotLeader { maybe_proposed: true };
         }
-        // Use a separate task, because the caller may cancel this future.
-        task::spawn(Arc::clone(self).resign_unless_replaced(term));
         // openraft now stops its heartbeats. Stop the repeats too, so that the others hold an election if the successor
         // does not take over.
         self.peers.repeats.lock().stop();
@@ -99,26 +95,6 @@ impl Core {
             // The store has closed, so the leader is unknown.
             Ok(None) => Response::NotLeader { maybe_proposed: true },
             Err(_elapsed) => Response::Refused(format!("member {successor} did not take over")),
-        }
-    }
-
-    /// Restarts Raft if no other member replaces this leader after its transfer in `term`, so that it can become a
-    /// candidate again.
-    async fn resign_unless_replaced(self: Arc<Self>, term: Term) {
-        let is_replaced = |now: &Leadership| now.term != term || now.leader != Some(self.config.node_id);
-        let mut leadership = self.leadership.clone();
-        let waiting = async { drop(tokio::time::timeout(TRANSFER_TIMEOUT, leadership.wait_for(is_replaced)).await) };
-        self.closing.run_until_cancelled(waiting).await;
-        let _lifecycle_guard = self.raft_core.lifecycle_lock.lock().await;
-        if self.closing.is_cancelled() || is_replaced(&self.leadership.borrow()) {
-            return;
-        }
-        tracing::warn!(
-            raft_term = term,
-            "No member took over after the leadership transfer; restarting Raft so that this member can be a candidate again"
-        );
-        if let Err(error) = self.restart_raft(self.raft_core.timers()).await {
-            tracing::warn!(%error, "Could not restart Raft after a failed leadership transfer");
         }
     }
 

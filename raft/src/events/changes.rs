@@ -162,7 +162,7 @@ fn sample_state(core: &Core, leader_since: &mut (Option<NodeId>, Instant)) -> St
         vote: (metrics.vote.leader_id.term > 0).then_some((metrics.vote.leader_id.voted_for, metrics.vote.committed)),
         leader,
         voters: membership.voter_ids().collect(),
-        learners: membership.learner_ids().collect(),
+        learners: membership.non_write_voter_ids().collect(),
         last: core.log.last(),
         committed: metrics.local_committed.map_or(0, |id| id.index()),
         snapshot: metrics.snapshot.map_or(0, |id| id.index()),

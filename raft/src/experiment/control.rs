@@ -46,7 +46,7 @@ impl Core {
                 by: by.to_owned(),
             });
         if active_fault.kind == FaultKind::Pause {
-            self.tick_unless_paused();
+            self.enable_elections_if_allowed();
         }
         let (core, id, duration) = (
             Arc::clone(self),
@@ -88,7 +88,7 @@ impl Core {
         let ended = self.faults().end(id)?;
         tracing::warn!(fault = %ended, why, "An experiment ended");
         if ended.kind == FaultKind::Pause {
-            self.tick_unless_paused();
+            self.enable_elections_if_allowed();
         }
         let term = self.metrics().current_term;
         self.config.environment.emit(term, || Event::FaultEnded {

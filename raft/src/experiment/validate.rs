@@ -7,7 +7,7 @@ use crate::command::NodeId;
 
 /// The maximum delay in milliseconds, which is longer than any timeout in the store.
 const DELAY_MS_MAX: u64 = 60_000;
-/// The minimum heartbeat interval in milliseconds. openraft ticks about five times per interval.
+/// The minimum heartbeat interval in milliseconds.
 const HEARTBEAT_MS_MIN: u64 = 5;
 /// The maximum election timeout in milliseconds.
 const ELECTION_MS_MAX: u64 = 60_000;

@@ -15,8 +15,8 @@ use openraft::entry::RaftEntry as _;
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError, StreamAppendResult,
-    TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 
 use super::known_peers::KnownPeers;
@@ -342,14 +342,19 @@ impl PeerClient {
         }
     }
 
-    /// Sends a heartbeat. It needs no timeout of its own, because Raft waits for the response only until the next
-    /// heartbeat is due.
-    async fn send_heartbeat(&mut self, append: Append, time_limit: Duration) -> Result<Response, RpcError> {
-        let link = self.link(time_limit).await?;
-        let response = link
-            .start(&Request::AppendOne(append.clone()))
+    /// Sends a heartbeat, and waits for the response until the next one is due. openraft keeps only one heartbeat in
+    /// flight, so a longer wait would turn one lost message into several missed heartbeats.
+    async fn send_heartbeat(&mut self, append: Append, interval: Duration) -> Result<Response, RpcError> {
+        let request = Request::AppendOne(append.clone());
+        let sending = async {
+            // A failed attempt to connect must end before the timeout, so that its result is recorded.
+            let link = self.link(interval * 3 / 4).await?;
+            link.start(&request).await.map_err(|_closed| connection_closed())
+        };
+        let response = tokio::time::timeout(interval, sending)
             .await
-            .map_err(|_closed| connection_closed())?;
+            .map_err(|_elapsed| RpcError::Timeout(self.timed_out(RPCTypes::AppendEntries, interval)))??;
+
         if matches!(response, Response::Appended(_)) {
             self.peers.repeats.lock().begin(self.target, append);
         }
@@ -432,7 +437,7 @@ impl PeerClient {
             false => Request::Vote {
                 vote,
                 last,
-                transfer: rpc.leadership_transfer,
+                transfer: rpc.leadership_transfer_from.is_some(),
             },
         };
         self.peers
@@ -565,11 +570,14 @@ fn build_append(peers: &Peers, request: &AppendEntriesRequest<TypeConfig>) -> Ap
 }
 
 /// Converts the response to an append into openraft's result type.
-fn to_append_result(response: Response) -> Result<StreamAppendResult<TypeConfig>, RpcError> {
+fn to_append_result(response: Response) -> Result<AppendResult<TypeConfig>, RpcError> {
     match response {
         Response::Appended(matched) => Ok(Ok(matched.map(Into::into))),
-        Response::AppendConflict(at) => Ok(Err(StreamAppendError::Conflict(at.into()))),
-        Response::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote.into()))),
+        Response::AppendConflict(at) => Ok(Err(AppendError::Conflict {
+            log_id: at.into(),
+            hint: None,
+        })),
+        Response::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote.into()))),
         other => Err(unexpected(&other)),
     }
 }
@@ -581,40 +589,29 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
-        let last = rpc.entries.last().map(|entry| entry.log_id()).or(rpc.prev_log_id);
-        match self
-            .send_request(
-                &Request::AppendOne(build_append(&self.peers, &rpc)),
-                RPCTypes::AppendEntries,
-                option.soft_ttl(),
-            )
-            .await?
-        {
-            Response::Appended(matched) if matched == last.map(Into::into) => Ok(AppendEntriesResponse::Success),
-            Response::Appended(matched) => Ok(AppendEntriesResponse::PartialSuccess(matched.map(Into::into))),
-            Response::AppendConflict(_) => Ok(AppendEntriesResponse::Conflict),
-            Response::HigherVote(vote) => Ok(AppendEntriesResponse::HigherVote(vote.into())),
-            other => Err(unexpected(&other)),
-        }
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
+        let request = Request::AppendOne(build_append(&self.peers, &rpc));
+        self.send_request(&request, RPCTypes::AppendEntries, option.soft_ttl())
+            .await
+            .and_then(to_append_result)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>, RpcError>>
     where
         S: futures::Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
             if self.purpose == Purpose::Heartbeat {
                 // heartbeats are infrequent, so a pipeline would be set up and torn down for each one
-                let time_limit = option.soft_ttl();
+                let interval = option.hard_ttl();
                 let responses = futures::stream::unfold((self, input), move |(client, mut input)| async move {
                     let heartbeat = build_append(&client.peers, &input.next().await?);
                     let result = client
-                        .send_heartbeat(heartbeat, time_limit)
+                        .send_heartbeat(heartbeat, interval)
                         .await
                         .and_then(to_append_result);
                     Some((result, (client, input)))

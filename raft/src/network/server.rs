@@ -9,9 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderError, TransferLeaderRequest,
-};
+use openraft::raft::{AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest};
 use tokio::io::{AsyncWriteExt as _, BufReader};
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -298,9 +296,7 @@ impl Connection {
                     return;
                 };
                 let response = match result {
-                    Ok(Ok(matched)) => Response::Appended(matched.map(Into::into)),
-                    Ok(Err(StreamAppendError::Conflict(at))) => Response::AppendConflict(at.into()),
-                    Ok(Err(StreamAppendError::HigherVote(vote))) => Response::HigherVote(VoteRecord::from(&vote)),
+                    Ok(result) => append_response(result),
                     Err(fatal) => Response::Failed(fatal.to_string()),
                 };
                 responses.send(match &response {
@@ -459,6 +455,15 @@ fn append_request(append: Append) -> io::Result<AppendEntriesRequest<TypeConfig>
     })
 }
 
+/// Converts the result of an append into its message, which has no field for openraft's conflict hint.
+fn append_response(result: AppendResult<TypeConfig>) -> Response {
+    match result {
+        Ok(matched) => Response::Appended(matched.map(Into::into)),
+        Err(AppendError::Conflict { log_id, hint: _ }) => Response::AppendConflict(log_id.into()),
+        Err(AppendError::HigherVote(vote)) => Response::HigherVote(VoteRecord::from(&vote)),
+    }
+}
+
 /// Handles a request that does not have to be processed in order.
 async fn handle_request(core: &Arc<Core>, request: Request) -> Response {
     match try_handle_request(core, request).await {
@@ -472,21 +477,8 @@ async fn try_handle_request(core: &Arc<Core>, request: Request) -> Result<Respon
         Request::AppendOne(append) => {
             let request = accept_append(core, append)?;
             core.heartbeat_received.notify_one();
-            let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
-            let previous = request.prev_log_id;
-            match core
-                .raft()
-                .append_entries(request)
-                .await
-                .map_err(|error| failed(&error))?
-            {
-                AppendEntriesResponse::Success => Ok(Response::Appended(last.map(Into::into))),
-                AppendEntriesResponse::PartialSuccess(matched) => Ok(Response::Appended(matched.map(Into::into))),
-                AppendEntriesResponse::Conflict => {
-                    Ok(Response::AppendConflict(previous.map(Into::into).unwrap_or_default()))
-                }
-                AppendEntriesResponse::HigherVote(vote) => Ok(Response::HigherVote(VoteRecord::from(&vote))),
-            }
+            let result = core.raft().append_entries(request).await;
+            result.map(append_response).map_err(|error| failed(&error))
         }
         Request::Vote { vote, last, transfer } => {
             cast_vote(

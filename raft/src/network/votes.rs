@@ -68,7 +68,9 @@ async fn decide_vote(core: &Core, candidacy: Candidacy) -> Result<Response, Resp
         return Ok(vote_withheld(core));
     }
     let mut request = VoteRequest::new(vote.into(), last.map(Into::into));
-    request.leadership_transfer = transfer;
+    // The message does not name the leader that started the transfer, so it overrides any lease. That is safe because
+    // no read relies on a lease.
+    request.leadership_transfer_from = transfer.then(|| core.metrics().vote);
     let raft = core.raft();
     let voted = if pre_vote {
         raft.pre_vote(request).await

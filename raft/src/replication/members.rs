@@ -220,7 +220,7 @@ fn has_pending_work(state: ServerState, membership: &Membership) -> bool {
 /// Returns the learners that want to become voters.
 fn candidates(membership: &Membership) -> impl Iterator<Item = NodeId> {
     membership
-        .learner_ids()
+        .non_write_voter_ids()
         .filter(|id| membership.get_node(id).is_some_and(|node| node.wants_vote))
 }
 

@@ -1,5 +1,5 @@
-//! Holds this member's Raft core. The core can be replaced for what openraft cannot do while it runs: changing its
-//! timers, or cancelling a leadership transfer. The log, the state, readers and connections are kept.
+//! Holds this member's Raft core. The core is replaced to change its timers, which openraft cannot do while it
+//! runs. The log, the state, readers and connections are kept.
 //!
 //! To the group, this looks like a member that restarted within milliseconds and lost no data. In-flight requests fail
 //! as they do when a leader dies, and are retried under the same rules. A leader transfers leadership first.
@@ -36,8 +36,8 @@ pub(crate) struct RaftCore {
     pub(super) core_applied: watch::Sender<Option<u64>>,
     snapshot: watch::Sender<u64>,
     pub(super) timers: Mutex<(Timers, Option<Instant>)>,
-    /// Whether Raft has to check its timers. [`crate::election::tick`] decides this.
-    pub(super) ticks: AtomicBool,
+    /// Whether openraft's election timer has to run. [`crate::election::tick`] decides this.
+    pub(super) needs_election_timer: AtomicBool,
     /// Held while the core is being replaced or the member is being closed. The value counts the timer overrides.
     pub(crate) lifecycle_lock: tokio::sync::Mutex<u64>,
 }
@@ -57,7 +57,7 @@ impl RaftCore {
             core_applied,
             snapshot: watch::Sender::new(0),
             timers: Mutex::new((timers, None)),
-            ticks: AtomicBool::new(true),
+            needs_election_timer: AtomicBool::new(true),
             lifecycle_lock: tokio::sync::Mutex::default(),
         }
     }
@@ -116,12 +116,6 @@ impl RaftCore {
     /// Returns a watch on the last index in the core's snapshot.
     pub(crate) fn snapshot(&self) -> watch::Receiver<u64> {
         self.snapshot.subscribe()
-    }
-
-    /// Returns whether Raft's ticks are enabled.
-    #[cfg(test)]
-    pub(crate) fn ticks(&self) -> bool {
-        self.ticks.load(Ordering::Relaxed)
     }
 
     fn is_between_cores(&self) -> bool {
@@ -186,6 +180,8 @@ pub(crate) fn raft_config(
         enable_pre_vote: Some(timers.pre_vote),
         enable_leader_restore: Some(false),
         enable_elect: may_elect,
+        // `election::tick` triggers the heartbeats
+        enable_tick: false,
         // a host that loses power also loses its volatile entries
         allow_log_reversion: Some(true),
         ..openraft::Config::default()

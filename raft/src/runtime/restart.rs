@@ -1,5 +1,5 @@
-//! Restarts the Raft core to change its timers or cancel a leadership transfer, and controls when it may start
-//! elections. [`super::raft_core`] explains why a restart is needed.
+//! Restarts the Raft core to change its timers, and controls when it may start elections. [`super::raft_core`] explains
+//! why a restart is needed.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,13 +9,10 @@ use futures::future::BoxFuture;
 use tokio::sync::oneshot;
 
 use crate::core::Core;
-use crate::election::idle_heartbeat::{self, Activity};
 use crate::experiment::Timers;
 use crate::log::LogStore;
 use crate::network::client::ClientFactory;
-use crate::runtime::clock;
 use crate::runtime::raft_core::{Raft, raft_config};
-use crate::runtime::task;
 use crate::types::StoreError;
 
 /// How long the old core may take to release the state machine.
@@ -61,7 +58,7 @@ impl Core {
     ///
     /// # Errors
     /// Returns the same errors as [`Core::apply_timers`].
-    pub(crate) async fn restart_raft(self: &Arc<Self>, timers: Timers) -> Result<(), StoreError> {
+    async fn restart_raft(self: &Arc<Self>, timers: Timers) -> Result<(), StoreError> {
         if let Some(reason) = self.read_only.lock().clone() {
             return Err(StoreError::ReadOnly(reason));
         }
@@ -84,8 +81,7 @@ impl Core {
         }
         self.raft_core.is_between_cores.store(false, Ordering::Release);
         started.map_err(StoreError::ReadOnly)?;
-        self.tick_unless_paused();
-        task::spawn(Arc::clone(self).enable_elections_after_contact(timers, clock::now()));
+        self.enable_elections_if_allowed();
         Ok(())
     }
 
@@ -117,48 +113,21 @@ impl Core {
         })
     }
 
-    /// Enables elections after a leader has made contact, or after a timeout. A new core knows of no leader lease, so
-    /// it would otherwise start an election against a live leader.
-    async fn enable_elections_after_contact(self: Arc<Self>, timers: Timers, since: Instant) {
-        let heartbeat = Duration::from_millis(timers.heartbeat_ms);
-        let timeout = Duration::from_millis(timers.election_max_ms * 2)
-            .max(idle_heartbeat::missed_after(timers, Activity::Quiet));
-        let is_only_voter = self
-            .metrics()
-            .membership_config
-            .membership()
-            .voter_ids()
-            .all(|id| id == self.config.node_id);
-        let leader_contact = async {
-            while !is_only_voter && *self.last_leader_contact.lock() <= since {
-                tokio::time::sleep(heartbeat).await;
-            }
-        };
-        tokio::select! {
-            _heard = tokio::time::timeout(timeout, leader_contact) => {}
-            () = self.closing.cancelled() => return,
-        }
-        self.enable_elections_if_allowed();
-    }
-
-    /// Enables elections, unless this member's log may have lost entries that it needs to become a candidate.
+    /// Enables elections if the election timer is needed, unless fault injection pauses this member or its log may have
+    /// lost entries that a candidate needs. Disables them otherwise.
     pub(crate) fn enable_elections_if_allowed(&self) {
-        let may_be_candidate = self.voting_right.lock().allows(self.log.last());
-        self.raft().runtime_config().elect(may_be_candidate);
-    }
-
-    /// Applies the tick setting to Raft. Ticks are always disabled while fault injection pauses the member.
-    pub(crate) fn tick_unless_paused(&self) {
         // the lock keeps two concurrent calls from overwriting each other
         let _timers = self.raft_core.timers.lock();
-        let ticks = self.raft_core.ticks.load(Ordering::Relaxed) && !self.faults().is_paused();
-        self.raft().runtime_config().tick(ticks);
+        let may_elect = self.raft_core.needs_election_timer.load(Ordering::Relaxed)
+            && !self.faults().is_paused()
+            && self.may_vote_for(self.log.last());
+        self.raft().runtime_config().elect(may_elect);
     }
 
-    /// Enables or disables Raft's ticks.
-    pub(crate) fn set_ticking(&self, ticks: bool) {
-        if self.raft_core.ticks.swap(ticks, Ordering::Relaxed) != ticks {
-            self.tick_unless_paused();
+    /// Sets whether openraft's election timer has to run.
+    pub(crate) fn set_election_timer(&self, is_needed: bool) {
+        if self.raft_core.needs_election_timer.swap(is_needed, Ordering::Relaxed) != is_needed {
+            self.enable_elections_if_allowed();
         }
     }
 }

@@ -97,6 +97,7 @@ async fn members_with_possible_log_loss_that_caught_up_replace_a_leader_after_a_
         core.raft().runtime_config().elect(false);
     }
     let leader = cluster.store(old).core();
+    leader.raft().runtime_config().elect(false);
     leader.raft().trigger().transfer_leader(99).await.unwrap();
     leader.peers.repeats.lock().stop();
     let refreshing = async {

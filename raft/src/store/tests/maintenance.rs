@@ -111,18 +111,13 @@ async fn compactions_are_proposed_while_earlier_ones_are_uncommitted() {
 }
 
 #[tokio::test]
-async fn ticks_pause_while_the_leader_is_reachable_and_resume_without_it() {
+async fn election_timers_pause_while_the_leader_is_reachable_and_resume_without_it() {
     let mut cluster = Cluster::start(3).await;
     let leader = cluster.leader().await;
-    let ticking = |cluster: &Cluster| {
-        cluster
-            .stores
-            .values()
-            .filter(|store| store.core().raft_core.ticks())
-            .count()
-    };
-    until("ticks are disabled on all members", || {
-        (ticking(&cluster) == 0).then_some(())
+    let may_elect = |store: &Store| store.core().raft().runtime_config().is_elect_enabled();
+    let ticking = |cluster: &Cluster| cluster.stores.values().filter(|store| may_elect(store)).count();
+    until("only the leader has its election timer enabled", || {
+        (ticking(&cluster) == 1 && may_elect(cluster.store(leader))).then_some(())
     })
     .await;
     let term = cluster.store(leader).status().term;
@@ -142,8 +137,8 @@ async fn ticks_pause_while_the_leader_is_reachable_and_resume_without_it() {
     assert_eq!(id, leader);
     cluster.close(leader).await;
     cluster.open(leader).await;
-    until("ticks are enabled", || {
-        cluster.store(leader).core().raft_core.ticks().then_some(())
+    until("the election timer is enabled", || {
+        may_elect(cluster.store(leader)).then_some(())
     })
     .await;
     cluster.close_all().await;
