@@ -34,9 +34,15 @@ pub(super) fn open(path: &Path, preallocates: bool) -> Result<Files, String> {
     };
     let is_legacy = on_disk.iter().any(|family| family == ENTRIES);
     let families = std::iter::once(LogColumn::Meta.name()).chain(is_legacy.then_some(ENTRIES));
-    let families = families.map(|name| rocksdb::ColumnFamilyDescriptor::new(name, rocksdb::Options::default()));
+    let families = families.map(|name| rocksdb::ColumnFamilyDescriptor::new(name, family_options()));
     let db = DB::open_cf_descriptors(&options, path, families).map_err(|error| open_failure(&error))?;
     open_journal(db, &path.join(JOURNAL), preallocates).map_err(|error| corruption_message(&error.to_string()))
+}
+
+fn family_options() -> rocksdb::Options {
+    let mut options = rocksdb::Options::default();
+    options.set_block_based_table_factory(&crate::storage::table_format::table_options());
+    options
 }
 
 fn options() -> rocksdb::Options {

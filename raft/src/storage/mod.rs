@@ -8,3 +8,4 @@ pub(crate) mod disk_reserve;
 pub(crate) mod disk_space;
 pub(crate) mod erase;
 pub(crate) mod keys;
+pub(crate) mod table_format;

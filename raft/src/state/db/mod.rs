@@ -466,7 +466,7 @@ fn database_options() -> rocksdb::Options {
 
 fn family_options() -> rocksdb::Options {
     let mut options = rocksdb::Options::default();
-    let mut tables = rocksdb::BlockBasedOptions::default();
+    let mut tables = crate::storage::table_format::table_options();
     tables.set_block_cache(&rocksdb::Cache::new_lru_cache(BLOCK_CACHE_BYTES));
     options.set_block_based_table_factory(&tables);
     options.set_write_buffer_size(FLUSH_BYTES);

@@ -268,3 +268,26 @@ async fn a_required_format_excludes_older_releases_from_the_group_and_the_state(
     .await;
     cluster.close_all().await;
 }
+
+/// `Spec:` RocksDB's `table/format.cc`. A footer ends with the format version (4 bytes) and a magic number (8 bytes).
+#[tokio::test]
+async fn both_databases_write_the_table_format_of_release_1_0() {
+    let mut cluster = Cluster::start(1).await;
+    revision(cluster.store(1).txn(put("a", "1"), TIMEOUT).await.unwrap());
+    // RocksDB turns its write-ahead log into a table when it opens.
+    cluster.close(1).await;
+    cluster.open(1).await;
+    cluster.close(1).await;
+
+    for database in ["1/log", "1/state/000001"] {
+        let mut versions: Vec<u32> = std::fs::read_dir(cluster.dir.path().join(database))
+            .unwrap()
+            .map(|entry| entry.unwrap().path())
+            .filter(|path| path.extension().is_some_and(|extension| extension == "sst"))
+            .map(|path| std::fs::read(path).unwrap())
+            .map(|table| u32::from_le_bytes(*table[table.len() - 12..].first_chunk().unwrap()))
+            .collect();
+        versions.dedup();
+        assert_eq!(versions, [7], "{database}");
+    }
+}
