@@ -24,8 +24,11 @@ pub(crate) struct Workspace {
 pub(crate) struct Stage {
     title: &'static str,
     arguments: Vec<String>,
-    /// Whether this stage builds the end-to-end suites. Any other stage runs beside tests.
-    is_end_to_end: bool,
+    /// Whether this stage builds the executables that tests call, and any end-to-end suites. It is the first stage, and
+    /// the others run beside tests.
+    pub(crate) builds_executables: bool,
+    /// Whether cargo runs at the lowest priority.
+    in_background: bool,
 }
 
 /// The result of a [`Stage`].
@@ -71,26 +74,35 @@ impl Workspace {
 
     /// Returns the runs of cargo, in order. All build the whole workspace with its tests' features, so that no crate is
     /// compiled twice.
-    pub(crate) fn stages(&self, is_quick: bool) -> Vec<Stage> {
+    pub(crate) fn stages(&self, is_quick: bool, keeps_priority: bool) -> Vec<Stage> {
         let stage = |title, words: &str| Stage {
             title,
             arguments: words.split(' ').map(str::to_owned).collect(),
-            is_end_to_end: false,
+            builds_executables: false,
+            in_background: !keeps_priority,
         };
         let suites = String::from_iter(self.suites.iter().map(|name| format!(" --test={name}")));
-        let end_to_end = Stage {
-            is_end_to_end: true,
-            ..stage(
+        // Cargo may finish a test before an executable that the test calls, so the executables have their own stage.
+        // Selecting a test or an example gives them the tests' features.
+        let first = if is_quick {
+            stage("the programs", "build --keep-going --bins --examples")
+        } else {
+            stage(
                 "the programs and the end-to-end suites",
                 &format!("build --keep-going --bins{suites}"),
             )
+        };
+        let first = Stage {
+            builds_executables: true,
+            in_background: false,
+            ..first
         };
         // Left to itself, cargo builds the store's unit tests last, and they wait for minutes.
         let others = [
             stage("the libraries' unit tests", "test --no-run --lib"),
             stage("the other tests", "build --keep-going --tests --examples"),
         ];
-        (!is_quick).then_some(end_to_end).into_iter().chain(others).collect()
+        std::iter::once(first).chain(others).collect()
     }
 
     /// Runs a stage, and passes each of its test programs to `compiled` as soon as it can run.
@@ -113,14 +125,14 @@ impl Workspace {
         compiled: &mut dyn FnMut(Program),
         diagnostics: &mut Vec<String>,
     ) -> io::Result<bool> {
-        let mut command = Command::new(if stage.is_end_to_end { "cargo" } else { "setsid" });
-        if !stage.is_end_to_end {
+        let mut command = Command::new(if stage.in_background { "setsid" } else { "cargo" });
+        if stage.in_background {
             command.args(["sh", "-c", IN_BACKGROUND, "sh"]);
         }
         command
             .args(&stage.arguments)
             .args(["--workspace", "--message-format=json"]);
-        command.args((!stage.is_end_to_end).then_some("--quiet"));
+        command.args((!stage.builds_executables).then_some("--quiet"));
         // `cargo run` has set these for this program. ring's build script watches them, so a later cargo command without
         // them would compile ring and everything above it again.
         for (name, _) in std::env::vars_os() {
@@ -135,8 +147,8 @@ impl Workspace {
             let message: Value = serde_json::from_str(&line?).unwrap_or_default();
             diagnostics.extend(message["message"]["rendered"].as_str().map(str::to_owned));
             match self.test_program(&message) {
-                Some(program) if program.class.is_end_to_end() != stage.is_end_to_end => {}
-                Some(program) if stage.is_end_to_end => suites.push(program),
+                Some(program) if program.class.is_end_to_end() != stage.builds_executables => {}
+                Some(program) if stage.builds_executables => suites.push(program),
                 Some(program) => compiled(program),
                 None => {}
             }

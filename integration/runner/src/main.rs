@@ -1,10 +1,11 @@
 //! Builds the workspace's tests and runs them side by side, for `./test`.
 //!
-//! The end-to-end suites mostly wait, so they are built first and run while the other tests are being compiled. Each
-//! other test program starts as soon as it has been built. [`queue`] decides what may run at the same time.
+//! The executables that tests call are built first, together with the end-to-end suites. The suites mostly wait, so they
+//! run while the other tests are being compiled. Each other test program starts as soon as it has been built. [`queue`]
+//! decides what may run at the same time.
 //!
 //! ```text
-//! trierarch-test-runner [--quick] [--allow-warnings] [PART OF A PROGRAM'S NAME]...
+//! trierarch-test-runner [--quick] [--allow-warnings] [--keep-priority] [PART OF A PROGRAM'S NAME]...
 //! ```
 
 #![allow(clippy::print_stdout, reason = "a test runner prints its results")]
@@ -37,6 +38,8 @@ struct Options {
     /// Runs only the programs that need neither root nor a cluster.
     is_quick: bool,
     allows_warnings: bool,
+    /// Compiles everything at the normal priority, for a machine that other work keeps busy.
+    keeps_priority: bool,
     filters: Vec<String>,
 }
 
@@ -46,6 +49,7 @@ impl Options {
         Self {
             is_quick: flags.iter().any(|flag| flag == "--quick"),
             allows_warnings: flags.iter().any(|flag| flag == "--allow-warnings"),
+            keeps_priority: flags.iter().any(|flag| flag == "--keep-priority"),
             filters,
         }
     }
@@ -65,18 +69,21 @@ fn main() -> io::Result<ExitCode> {
     let mut queue = Queue::new(thread::available_parallelism()?.get());
     let (sender, events) = mpsc::channel();
 
-    let stages = workspace.stages(options.is_quick);
+    let stages = workspace.stages(options.is_quick, options.keeps_priority);
     let mut stages_left = stages.len();
     let builder = sender.clone();
     thread::spawn(move || {
         // A stage also reports the programs that an earlier one has built.
         let mut known = BTreeSet::new();
+        // After a failed build of the executables, a test would call those of an earlier build.
+        let mut may_run = true;
         for stage in stages {
             let build = workspace.build(&stage, &mut |program| {
-                if known.insert(program.name.clone()) {
+                if may_run && known.insert(program.name.clone()) {
                     drop(builder.send(Event::Compiled(program)));
                 }
             });
+            may_run &= build.is_success || !stage.builds_executables;
             drop(builder.send(Event::Built(build)));
         }
     });
