@@ -4,13 +4,14 @@ question: >-
   messages are dropped instead. Which fault is worse?
 members: 3
 repetitions: 5
-duration: 9s
+duration: 10s
 load: {clients: 3, rate: 50}
 timeline:
   - {name: mute, at: 1s, do: fault, target: leader, as: mute, fault: {kind: drop, direction: out}, for: 2500ms}
   - {name: between, at: 4s, do: mark}
-  - {name: deaf, at: 5s, do: fault, target: leader, as: deaf, fault: {kind: drop, direction: in}, for: 2500ms}
-  - {name: healed, at: 7500ms, do: mark}
+  - {name: deaf, at: 5s, do: fault, target: leader, as: deaf, fault: {kind: drop, direction: in}, for: 4s}
+  - {name: recovered, at: 7500ms, do: mark}
+  - {name: healed, at: 9s, do: mark}
 expect:
   - measure: leader
     since: mute
@@ -25,12 +26,18 @@ expect:
   - measure: leader
     since: deaf
     until: healed
-    oneOf: [deaf]
-    because: the leader's heartbeats still arrive, so no follower starts an election
-  - measure: writeGapMs
+    noneOf: [deaf]
+    because: the leader notices that no quorum responds and stops its heartbeats, so the followers elect a new leader
+  - measure: electionMs
     since: deaf
-    atLeast: 2000
-    because: the leader receives no responses and cannot commit anything while the fault lasts
+    until: healed
+    atLeast: 600
+    because: the followers' timeouts start only when the leader has stopped its heartbeats
+  - measure: acknowledgedWrites
+    since: recovered
+    until: healed
+    atLeast: 1
+    because: the two followers are a majority that can exchange messages
   - measure: lostWrites
     atMost: 0
     because: a write that cannot be committed is not acknowledged

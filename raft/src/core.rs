@@ -11,7 +11,7 @@ use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::command::{Command, Durability, NodeId, Outcome, Txn};
+use crate::command::{Command, Durability, NodeId, Outcome, Term, Txn};
 use crate::config::StoreConfig;
 use crate::election::idle_heartbeat::{Activity, WriteProgress};
 use crate::election::log_trust::VotingRight;
@@ -255,6 +255,10 @@ impl Core {
             .map(|id| async move {
                 let address = &membership.get_node(&id)?.peer_address;
                 let response = tokio::time::timeout(VOTER_TIMEOUT, self.peers.call(id, address, request)).await;
+                if response.is_err() {
+                    // After a long partition, TCP waits for up to two minutes before it retransmits.
+                    self.peers.retire_request_link(id);
+                }
                 Some((id, response.ok()?.ok()?))
             });
         futures::future::join_all(queries).await.into_iter().flatten().collect()
@@ -422,9 +426,12 @@ impl Core {
         }
     }
 
-    /// Records that a message from a leader was received.
-    pub(crate) fn record_leader_contact(&self) {
-        *self.last_leader_contact.lock() = clock::now();
+    /// Records that a message was received from the leader of `term`. A replaced leader does not count, because its
+    /// messages would postpone the election after its successor fails.
+    pub(crate) fn record_leader_contact(&self, term: Term) {
+        if term >= self.leadership.borrow().term {
+            *self.last_leader_contact.lock() = clock::now();
+        }
     }
 
     /// Returns the number of log fsyncs so far.

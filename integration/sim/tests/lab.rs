@@ -10,11 +10,15 @@ use trierarch_lab::render;
 use trierarch_lab::report::Report;
 
 fn lessons() -> Vec<PathBuf> {
+    experiments_in("../../docs/lab")
+}
+
+fn experiments_in(folder: &str) -> Vec<PathBuf> {
     // read at run time, because the target directory may be shared with another checkout
     let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo runs this test");
-    let directory = Path::new(&package).join("../../docs/lab");
+    let directory = Path::new(&package).join(folder);
     let entries = std::fs::read_dir(&directory)
-        .expect("docs/lab exists")
+        .expect("the folder exists")
         .flatten()
         .map(|entry| entry.path());
     let mut files: Vec<PathBuf> = entries
@@ -62,6 +66,16 @@ fn the_predictions_of_every_lesson_hold() {
     numbers.dedup();
     assert_eq!(numbers.len(), 10, "{lessons:?}");
     for file in lessons {
+        let report = simulate(&file, 1);
+        assert!(report.held, "{}:\n{}", file.display(), render::text::render(&report));
+    }
+}
+
+#[test]
+fn a_leader_without_a_quorum_gives_way_and_a_stall_causes_no_election() {
+    let files = experiments_in("tests/experiments");
+    assert!(!files.is_empty());
+    for file in files {
         let report = simulate(&file, 1);
         assert!(report.held, "{}:\n{}", file.display(), render::text::render(&report));
     }

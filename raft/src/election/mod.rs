@@ -1,5 +1,6 @@
 //! Leader election: heartbeats and timeouts, votes, leadership transfer, and members whose log may have lost entries.
 
+pub(crate) mod check_quorum;
 pub(crate) mod former_leader;
 pub(crate) mod idle_heartbeat;
 pub(crate) mod leader_exit;

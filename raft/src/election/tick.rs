@@ -6,15 +6,19 @@
 //! unread. It then waits for one heartbeat interval, once, before it enables the timer.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use openraft::Instant as _;
 use openraft::type_config::alias::AsyncRuntimeOf;
 
 use crate::core::Core;
+use crate::election::check_quorum::CheckQuorum;
 use crate::election::idle_heartbeat::{self, Activity, LastWrite};
+use crate::election::majority::is_majority;
 use crate::raft_types::TypeConfig;
 use crate::runtime::timer::Timer;
 use crate::runtime::{clock, realtime};
+use crate::types::Leadership;
 
 /// A wake-up that is this late suggests that the member had to wait for a CPU.
 const LATE_MIN: Duration = Duration::from_millis(20);
@@ -66,8 +70,9 @@ pub(crate) async fn run_tick_loop(core: Arc<Core>) {
     let mut late = Duration::ZERO;
     let mut last_write = LastWrite::new(core.write_progress());
     let mut idle_election_timeout = None;
+    let mut check_quorum: Option<CheckQuorum> = None;
     loop {
-        let leader = leadership.borrow_and_update().leader;
+        let Leadership { leader, term, .. } = *leadership.borrow_and_update();
         // Without a known leader, the time of the last message from an earlier leader is irrelevant.
         let silence = if leader.is_some() {
             clock::since(*core.last_leader_contact.lock())
@@ -87,14 +92,16 @@ pub(crate) async fn run_tick_loop(core: Arc<Core>) {
             current_heartbeat: idle_heartbeat::interval(timers, activity),
             timeout: idle_heartbeat::timeout(timers, idle_election_timeout),
         };
-        let (action, pause) = next_action(leader == Some(core.config.node_id), silence, late, intervals);
+        let (action, mut pause) = next_action(leader == Some(core.config.node_id), silence, late, intervals);
         // On a leader, the timer runs only during a leadership transfer, and ends one that has failed.
         core.set_election_timer(matches!(action, TickAction::Tick | TickAction::SendHeartbeat));
-        if action == TickAction::SendHeartbeat
-            && !core.faults().is_paused()
-            && !(activity == Activity::Quiet && core.repeat_heartbeat())
-        {
-            core.trigger_heartbeat().await;
+        if action == TickAction::SendHeartbeat && !core.faults().is_paused() {
+            check_quorum.take_if(|check| check.term != term);
+            let check = check_quorum.get_or_insert_with(|| CheckQuorum::new(term, clock::now()));
+            send_heartbeat(&core, check, activity).await;
+            if check.has_missed() {
+                pause = intervals.heartbeat;
+            }
         }
         let sleep_start = clock::now();
         tokio::select! {
@@ -114,6 +121,42 @@ pub(crate) async fn run_tick_loop(core: Arc<Core>) {
             clock::since(sleep_start).saturating_sub(pause)
         };
     }
+}
+
+/// Sends the next heartbeat, after deciding whether it may renew the followers' leases.
+async fn send_heartbeat(core: &Core, check: &mut CheckQuorum, activity: Activity) {
+    let now = clock::now();
+    let lease = Duration::from_millis(core.raft_core.timers().election_max_ms);
+    if activity == Activity::Quiet && !check.has_missed() && core.repeat_heartbeat() {
+        // A heartbeat is repeated only if all members have responded to the previous one.
+        check.record_heartbeat(now, Some(now), lease);
+        return;
+    }
+
+    let was_lost = check.is_lost();
+    check.record_heartbeat(now, last_quorum_response(core, now), lease);
+    *core.peers.term_without_quorum.lock() = check.is_lost().then_some(check.term);
+    match (was_lost, check.is_lost()) {
+        (false, true) => tracing::warn!(
+            raft_term = check.term,
+            "Stopped sending heartbeats because no quorum responded, so that another leader can be elected"
+        ),
+        (true, false) => tracing::info!(raft_term = check.term, "Resumed heartbeats because a quorum responded"),
+        _ => {}
+    }
+
+    core.trigger_heartbeat().await;
+}
+
+/// Returns the send time of the leader's last message to which a quorum has responded.
+fn last_quorum_response(core: &Core, now: Instant) -> Option<Instant> {
+    let metrics = core.metrics();
+    let voter_sets = metrics.membership_config.membership().get_joint_config();
+    if is_majority(voter_sets, |id| id == core.config.node_id) {
+        return Some(now);
+    }
+    let age = metrics.last_quorum_acked?.elapsed();
+    clock::now().checked_sub(age)
 }
 
 /// Returns a random election timeout within openraft's configured bounds.

@@ -25,7 +25,7 @@ use super::messages::{Append, Hello, Request, Response};
 use super::pace::paced;
 use super::snapshot_install::{self, InstallError};
 use super::window::{self, Window};
-use crate::command::NodeId;
+use crate::command::{NodeId, Term};
 use crate::config::PeerTls;
 use crate::election::repeats::HeartbeatRepeats;
 use crate::election::vote_refusal;
@@ -34,6 +34,7 @@ use crate::log::log_purge::PurgeHolds;
 use crate::raft_types::{Entry, MemberInfo, TypeConfig, Vote};
 use crate::records::{EntryRecord, VoteRecord};
 use crate::replication::announced::Announced;
+use crate::replication::leadership_check::check_request;
 use crate::replication::quorum_first::QuorumFirst;
 use crate::runtime::clock;
 use crate::runtime::environment::{Environment, Purpose};
@@ -74,6 +75,8 @@ pub(crate) struct Peers {
     pub(crate) announced: parking_lot::Mutex<Announced>,
     /// The heartbeats that an idle leader may resend.
     pub(crate) repeats: parking_lot::Mutex<HeartbeatRepeats>,
+    /// The term in which this member leads without a quorum. See [`crate::election::check_quorum`].
+    pub(crate) term_without_quorum: parking_lot::Mutex<Option<Term>>,
     /// Decides which followers may receive entries with a delay.
     pub(crate) quorum_first: parking_lot::Mutex<QuorumFirst>,
     /// The members that responded first to the last leadership check.
@@ -109,6 +112,7 @@ impl Peers {
             raft_links: parking_lot::Mutex::default(),
             announced: parking_lot::Mutex::default(),
             repeats: parking_lot::Mutex::default(),
+            term_without_quorum: parking_lot::Mutex::default(),
             quorum_first: parking_lot::Mutex::default(),
             fastest: parking_lot::Mutex::default(),
         }
@@ -234,6 +238,11 @@ impl Peers {
             .map_err(|_closed| io::Error::from(io::ErrorKind::ConnectionReset))
     }
 
+    /// Makes the next request to `target` open a new connection. Requests in flight keep the old one.
+    pub(crate) fn retire_request_link(&self, target: NodeId) {
+        self.request_links.lock().remove(&target);
+    }
+
     /// Closes all request connections.
     pub(crate) fn close(&self) {
         self.request_links
@@ -345,6 +354,11 @@ impl PeerClient {
     /// Sends a heartbeat, and waits for the response until the next one is due. openraft keeps only one heartbeat in
     /// flight, so a longer wait would turn one lost message into several missed heartbeats.
     async fn send_heartbeat(&mut self, append: Append, interval: Duration) -> Result<Response, RpcError> {
+        let has_quorum = *self.peers.term_without_quorum.lock() != Some(append.vote.term);
+        let append = if has_quorum { append } else { check_request(append.vote) };
+        // A connection on which so many requests got no response is of no use for reads, even if the peer returns.
+        self.link.take_if(|link| link.pending_count() >= PENDING_RESPONSES_MAX);
+
         let request = Request::AppendOne(append.clone());
         let sending = async {
             // A failed attempt to connect must end before the timeout, so that its result is recorded.
@@ -355,7 +369,7 @@ impl PeerClient {
             .await
             .map_err(|_elapsed| RpcError::Timeout(self.timed_out(RPCTypes::AppendEntries, interval)))??;
 
-        if matches!(response, Response::Appended(_)) {
+        if has_quorum && matches!(response, Response::Appended(_)) {
             self.peers.repeats.lock().begin(self.target, append);
         }
         Ok(response)

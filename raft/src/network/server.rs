@@ -432,7 +432,7 @@ fn is_check_from_own_leader(core: &Core, append: &Append) -> bool {
 /// Converts a leader's append into a Raft request. Fails if the append contradicts the entries that this member has
 /// applied, or cannot be decoded.
 fn accept_append(core: &Core, append: Append) -> Result<AppendEntriesRequest<TypeConfig>, Response> {
-    core.record_leader_contact();
+    core.record_leader_contact(append.vote.term);
     if core.conflicts_with_applied(&append) {
         core.stop_as_diverged();
         return Err(Response::Failed(

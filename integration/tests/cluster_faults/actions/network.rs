@@ -10,16 +10,24 @@ use crate::machine::{MEMBERS, NODES};
 use crate::schedule::Step;
 use crate::world::World;
 
-/// Cuts a machine off from all others, in one direction, only from the masters or only from the nodes.
+/// Cuts a machine off from all others, in one direction, only from the masters or only from the nodes. The variant
+/// `inbound-data` drops the masters' data but not their TCP acknowledgements, so the machine's own messages still arrive.
 pub(super) const PARTITION: Action = Action {
     name: "partition",
     targets: &MEMBERS,
-    variants: &["all", "inbound", "outbound", "masters", "nodes"],
+    variants: &["all", "inbound", "inbound-data", "outbound", "masters", "nodes"],
     effect: Effect::Outage,
     needs: &[Resource::Network],
     weight: 4,
     begin: |_, step| match step.variant {
         "inbound" => drop_packets(step, Some("*"), None, 100),
+        "inbound-data" => {
+            let target = step.machine();
+            add_rules(
+                step,
+                &format!("oifname {target} iifname \"m*\" tcp flags & psh == psh drop;"),
+            )
+        }
         "outbound" => drop_packets(step, None, Some("*"), 100),
         "masters" => drop_packets(step, Some("m*"), Some("m*"), 100),
         "nodes" => drop_packets(step, Some("n*"), Some("n*"), 100),
