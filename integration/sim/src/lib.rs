@@ -16,6 +16,8 @@ pub mod faults;
 pub mod frames;
 pub mod invariants;
 pub mod lab;
+#[doc(hidden)]
+pub mod links;
 pub mod machine;
 pub mod member;
 pub mod network;

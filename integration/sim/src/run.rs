@@ -69,19 +69,31 @@ impl Outcome {
 /// # Panics
 /// Panics if the simulation itself panics.
 pub fn run(seed: u64, show: Option<fn(&str)>, record: Option<PathBuf>) -> Outcome {
+    run_scenario(seed, show, std::convert::identity, move |scenario| {
+        if let Some(directory) = &record {
+            scenario.world.network.record_into(directory);
+        }
+        scenario.run()
+    })
+}
+
+/// Runs `phases` in a new world. `adjust` receives the seed's random plan, and returns the plan to use.
+pub(crate) fn run_scenario(
+    seed: u64,
+    show: Option<fn(&str)>,
+    adjust: impl FnOnce(Plan) -> Plan + Send + 'static,
+    phases: impl FnOnce(&mut Scenario) -> anyhow::Result<()> + Send + 'static,
+) -> Outcome {
     let (monitor_sender, monitor_receiver) = mpsc::channel();
     let running = move || {
         entropy::seed_this_thread(seed);
-        let mut scenario = match Scenario::new(seed, show) {
+        let mut scenario = match Scenario::new(seed, show, adjust) {
             Ok(created) => created,
             Err(error) => return Outcome::failed(format!("{error:#}")),
         };
         // if the receiver is gone, the monitor is not needed
         drop(monitor_sender.send(scenario.monitor()));
-        if let Some(directory) = &record {
-            scenario.world.network.record_into(directory);
-        }
-        let result = scenario.run();
+        let result = phases(&mut scenario);
         let failure = result
             .err()
             .map(|error| format!("{error:#}\nthe last events:\n{}", scenario.trace.last().join("\n")));
@@ -144,20 +156,20 @@ impl RunMonitor {
     }
 }
 
-struct Scenario {
+pub(crate) struct Scenario {
     // fields that use the members' stores are dropped first; otherwise the stores would still be open when their
     // directories are removed
-    clients: Clients,
+    pub(crate) clients: Clients,
     watchers: Watchers,
-    world: World,
+    pub(crate) world: World,
     trace: Trace,
     invariants: Arc<Mutex<Invariants>>,
 }
 
 impl Scenario {
-    fn new(seed: u64, show: Option<fn(&str)>) -> anyhow::Result<Self> {
+    fn new(seed: u64, show: Option<fn(&str)>, adjust: impl FnOnce(Plan) -> Plan) -> anyhow::Result<Self> {
         let mut rng = Rng::new(seed);
-        let plan = Plan::new(&mut rng);
+        let plan = adjust(Plan::new(&mut rng));
         let clients = Clients::new(rng.split(), plan.clients);
         let watchers = Watchers::new(rng.split(), plan.watches);
         let world = World::new(plan, rng)?;
@@ -192,7 +204,7 @@ impl Scenario {
     }
 
     /// Runs one tick and checks its events.
-    fn step(&mut self, sending: bool) -> anyhow::Result<()> {
+    pub(crate) fn step(&mut self, sending: bool) -> anyhow::Result<()> {
         self.clients.step(&self.world, sending);
         self.watchers.step(&self.world);
         self.world.tick();
@@ -211,7 +223,7 @@ impl Scenario {
     }
 
     /// Runs ticks until `reached` returns `true`.
-    fn wait(
+    pub(crate) fn wait(
         &mut self,
         what: &str,
         max_ms: u64,
@@ -227,7 +239,7 @@ impl Scenario {
         Ok(())
     }
 
-    fn bootstrap(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn bootstrap(&mut self) -> anyhow::Result<()> {
         self.world.note(format!("{:?}", self.world.plan));
         let mut group_bootstrap = Bootstrap::begin(&mut self.world)?;
         self.wait("bootstrap", BOOTSTRAP_TIMEOUT_MS, |scenario| {
@@ -245,7 +257,7 @@ impl Scenario {
 
     /// Requires that every member accepts a write, that all members converge to the same state, and that all watches
     /// catch up.
-    fn recover(&mut self, faults: &mut Faults) -> anyhow::Result<()> {
+    pub(crate) fn recover(&mut self, faults: &mut Faults) -> anyhow::Result<()> {
         let end_ms = self.world.now_ms() + RECOVERY_MAX_MS;
         self.wait("finishing the pending requests", RECOVERY_MAX_MS, |scenario| {
             faults.poll_admin_request(&mut scenario.world)?;

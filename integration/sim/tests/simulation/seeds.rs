@@ -37,6 +37,18 @@ fn invariants_hold_for_many_seeds() {
 }
 
 #[test]
+fn a_connected_majority_writes_whichever_other_links_fail() {
+    // A prime, so that the sample has every old leader and every kind of history.
+    let every = if std::env::var_os("TRIERARCH_LONG").is_some() {
+        "1"
+    } else {
+        "17"
+    };
+    let (passed, report) = simulate(&["--links", "--every", every]);
+    assert!(passed && report.contains("writes resumed"), "{report}");
+}
+
+#[test]
 fn the_same_seed_gives_the_same_trace() {
     for seed in ["1", "2", "1000001"] {
         let runs: Vec<String> = (0..3).map(|_| simulate(&["--seed", seed, "--trace"]).1).collect();
