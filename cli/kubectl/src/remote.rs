@@ -131,7 +131,9 @@ pub async fn stream(
 ) -> anyhow::Result<()> {
     match run_to_completion(session, request, input, output).await? {
         RemoteOutcome::Code(code) => report(code),
-        RemoteOutcome::Closed => Ok(()),
+        RemoteOutcome::Closed => {
+            anyhow::bail!("the connection was lost before the process ended, so its output may be incomplete")
+        }
     }
 }
 
@@ -183,43 +185,55 @@ pub async fn run_to_completion(
     {
         send.send(frame(RESIZE, size_text(size).as_bytes())).await?;
     }
-    let mut buffer = vec![0; READ_MAX];
-    let mut reading = request.stdin;
-    loop {
-        tokio::select! {
-            message = receive.next() => {
-                let Some(message) = message else { return Ok(RemoteOutcome::Closed) };
-                let data = match message? {
-                    Frame::Binary(data) => data,
-                    Frame::Text(text) => text.into(),
-                    Frame::Close(_) => return Ok(RemoteOutcome::Closed),
-                    _ => continue,
-                };
-                match data.split_first() {
-                    Some((&STDOUT, bytes)) => output.stdout(bytes)?,
-                    Some((&STDERR, bytes)) => output.stderr(bytes)?,
-                    // Servers open each channel with an empty message.
-                    Some((&ERROR, bytes)) if !bytes.is_empty() => return parse_exit_code(bytes).map(RemoteOutcome::Code),
-                    _ => {}
-                }
-            }
-            count = input.read(&mut buffer), if reading => {
-                let count = count?;
-                if count > 0 {
-                    send.send(frame(STDIN, &buffer[..count])).await?;
-                } else {
-                    reading = false;
-                    if protocol == PROTOCOLS[0] || protocol == FROM_START {
-                        send.send(Frame::Binary(vec![CLOSE, STDIN].into())).await?;
+
+    let sending = async {
+        let mut buffer = vec![0; READ_MAX];
+        let mut reading = request.stdin;
+        loop {
+            let message = tokio::select! {
+                count = input.read(&mut buffer), if reading => match count? {
+                    0 => {
+                        reading = false;
+                        (protocol == PROTOCOLS[0] || protocol == FROM_START).then(|| frame(CLOSE, &[STDIN]))
                     }
+                    count => Some(frame(STDIN, &buffer[..count])),
+                },
+                _ = resized.recv(), if request.tty => {
+                    terminal::size().map(|size| frame(RESIZE, size_text(size).as_bytes()))
                 }
-            }
-            _ = resized.recv(), if request.tty => {
-                if let Some(size) = terminal::size() {
-                    send.send(frame(RESIZE, size_text(size).as_bytes())).await?;
-                }
+                else => return anyhow::Ok(()),
+            };
+            // After a failed write, the output and the exit status may still be waiting to be read.
+            if let Some(message) = message
+                && send.send(message).await.is_err()
+            {
+                return Ok(());
             }
         }
+    };
+    let receiving = async {
+        while let Some(message) = receive.next().await {
+            let data = match message? {
+                Frame::Binary(data) => data,
+                Frame::Text(text) => text.into(),
+                Frame::Close(_) => break,
+                _ => continue,
+            };
+            match data.split_first() {
+                Some((&STDOUT, bytes)) => output.stdout(bytes)?,
+                Some((&STDERR, bytes)) => output.stderr(bytes)?,
+                // Servers open each channel with an empty message.
+                Some((&ERROR, bytes)) if !bytes.is_empty() => return parse_exit_code(bytes).map(RemoteOutcome::Code),
+                _ => {}
+            }
+        }
+        Ok(RemoteOutcome::Closed)
+    };
+
+    // The directions are independent, because a process may read more only after its output has been read.
+    tokio::select! {
+        Err(error) = sending => Err(error),
+        outcome = receiving => outcome,
     }
 }
 

@@ -24,6 +24,7 @@ mod resize;
 mod scale_to_zero;
 mod scenario;
 mod services;
+mod slow_readers;
 mod static_pods;
 mod storage;
 mod traffic;
@@ -80,6 +81,8 @@ fn main() -> Result<ExitCode> {
         monitoring::the_series_that_dashboards_and_alerts_use_are_served,
         leaks::sessions_and_pod_workers_are_not_leaked,
         leaks::the_end_of_its_input_detaches_a_client,
+        slow_readers::exec_delivers_all_output_to_a_slow_reader,
+        slow_readers::a_forwarded_port_carries_both_directions_at_once,
         services::a_service_in_an_added_range_follows_hints_and_reports_its_health,
         traffic::policies_apply_to_the_first_packet_and_to_open_connections,
         traffic::a_site_stays_available_during_rollout_scaling_and_drain,

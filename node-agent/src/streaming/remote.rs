@@ -3,7 +3,6 @@
 
 use std::io;
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +10,8 @@ use bytes::Bytes;
 use futures::FutureExt as _;
 use serde_json::Value;
 use tokio::net::unix::pipe;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use trierarch_runtime::spec::TerminalSize;
 use trierarch_runtime::{ExecControl, ExecSpec, Runtime};
 
@@ -28,6 +28,9 @@ const QUEUE_CAPACITY: usize = 8;
 pub const CHUNK: usize = 32 * 1024;
 /// When one side of a session has closed, its last data has this long to reach the other side.
 pub(super) const LINGER: Duration = Duration::from_secs(2);
+/// How long a finished session waits for a silent client to close the connection. The output may still be in socket
+/// buffers, and the kernel discards it if the client sends anything, such as a ping, to a socket that is closed.
+pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// A message from the client.
 #[derive(Debug)]
@@ -181,17 +184,11 @@ async fn exec(
             tracing::debug!(%error, "Could not resize a terminal");
         }
     }));
-    let mut readers = pin!(read_all(stdout, handle.stderr.take(), &outputs));
-    let mut exit = pin!(exit_status(&control));
-    let status = tokio::select! {
-        () = &mut readers => exit.await,
-        status = &mut exit => {
-            // Deliver the output that was written before the exit, but do not let a background child that keeps the
-            // pipe open block the client.
-            let _ = tokio::time::timeout(LINGER, readers).await;
-            status
-        }
-    };
+    let exited = CancellationToken::new();
+    let (status, ()) = tokio::join!(
+        exit_status(&control).inspect(|_| exited.cancel()),
+        read_all(stdout, handle.stderr.take(), &outputs, &exited)
+    );
     drop(input_task);
     let _ = outputs.send(Out::Status(status)).await;
 }
@@ -259,24 +256,19 @@ async fn attach(
     let stays_open = runtime
         .container(&id)
         .is_ok_and(|run| run.spec.stdin && !run.spec.stdin_once);
-    let (input_open, input_closed) = oneshot::channel();
+    let detached = CancellationToken::new();
     let input_task = Task::spawn(forward_input(
         inputs,
         handle.stdin.take(),
         false,
-        Some(input_open),
+        (options.stdin && stays_open).then(|| detached.clone().drop_guard()),
         move |width, height| {
             if let Err(error) = runtime.resize_tty(&id, TerminalSize { width, height }) {
                 tracing::debug!(%error, "Could not resize a terminal");
             }
         },
     ));
-    let output = read_all(handle.stdout.take(), handle.stderr.take(), &outputs);
-    if options.stdin && stays_open {
-        while_connected(output, input_closed.map(drop)).await;
-    } else {
-        output.await;
-    }
+    read_all(handle.stdout.take(), handle.stderr.take(), &outputs, &detached).await;
     drop(input_task);
     let _ = outputs.send(Out::Status(channels::exit_status(0))).await;
 }
@@ -288,15 +280,39 @@ fn open<T>(fd: Option<OwnedFd>, register: fn(OwnedFd) -> io::Result<T>) -> Optio
 }
 
 /// Copies both streams to the client until they end.
-async fn read_all(stdout: Option<OwnedFd>, stderr: Option<OwnedFd>, outputs: &mpsc::Sender<Out>) {
-    tokio::join!(read(STDOUT, stdout, outputs), read(STDERR, stderr, outputs));
+///
+/// A background process may keep a stream open, so once `ending` is cancelled, further output is awaited for [`LINGER`]
+/// in total. The time that the client takes does not count, so a slow client gets as much as a fast one.
+async fn read_all(
+    stdout: Option<OwnedFd>,
+    stderr: Option<OwnedFd>,
+    outputs: &mpsc::Sender<Out>,
+    ending: &CancellationToken,
+) {
+    tokio::join!(
+        read(STDOUT, stdout, outputs, ending),
+        read(STDERR, stderr, outputs, ending)
+    );
 }
 
-async fn read(channel: u8, fd: Option<OwnedFd>, outputs: &mpsc::Sender<Out>) {
+async fn read(channel: u8, fd: Option<OwnedFd>, outputs: &mpsc::Sender<Out>, ending: &CancellationToken) {
     let Some(stream) = open(fd, Reader::new) else { return };
     let mut buffer = vec![0; CHUNK];
-    // Reading a terminal whose processes have exited returns an error, which also means end of stream.
-    while let Ok(count @ 1..) = stream.read(&mut buffer).await {
+    let mut wait_left = LINGER;
+    loop {
+        let read = tokio::select! {
+            biased;
+            () = ending.cancelled() => {
+                let began = tokio::time::Instant::now();
+                let read = tokio::time::timeout(wait_left, stream.read(&mut buffer)).await;
+                wait_left = wait_left.saturating_sub(began.elapsed());
+                read.unwrap_or(Ok(0))
+            }
+            read = stream.read(&mut buffer) => read,
+        };
+
+        // Reading a terminal whose processes have exited returns an error, which also means end of stream.
+        let Ok(count @ 1..) = read else { return };
         if outputs
             .send(Out::Data(channel, Bytes::copy_from_slice(&buffer[..count])))
             .await
@@ -312,7 +328,7 @@ async fn forward_input(
     mut inputs: mpsc::Receiver<In>,
     stdin: Option<OwnedFd>,
     tty: bool,
-    mut input_open: Option<oneshot::Sender<()>>,
+    mut input_open: Option<DropGuard>,
     resize: impl Fn(u16, u16) + Send + Sync + 'static,
 ) {
     let resize = Arc::new(resize);
@@ -379,5 +395,28 @@ mod tests {
             ])),
             expected
         );
+    }
+
+    #[tokio::test]
+    async fn a_client_that_pauses_gets_the_output_of_a_process_that_has_exited() {
+        // The write end stays open, as if a background process had it.
+        let (read_end, write_end) = nix::unistd::pipe().unwrap();
+        let written = nix::unistd::write(&write_end, &[7; 4096]).unwrap();
+        let (outputs, mut output) = mpsc::channel(1);
+        outputs.send(Out::Data(STDOUT, Bytes::new())).await.unwrap();
+        let exited = CancellationToken::new();
+        exited.cancel();
+
+        let session = async move { read_all(Some(read_end), None, &outputs, &exited).await };
+        let client = async {
+            tokio::time::sleep(LINGER + LINGER / 10).await;
+            nix::unistd::write(&write_end, b"end").unwrap();
+            let mut received = 0;
+            while let Some(Out::Data(_, data)) = output.recv().await {
+                received += data.len();
+            }
+            received
+        };
+        assert_eq!(tokio::join!(session, client).1, written + 3);
     }
 }

@@ -578,6 +578,7 @@ impl Server {
                 };
                 options.from_start = dialect.protocol == channels::FROM_START;
                 let delay = websocket::first_message_delay(request.headers());
+                let needs_pongs = websocket::needs_pongs(request.headers());
                 let response = websocket_response(&key, dialect.protocol);
                 task::spawn(async move {
                     match hyper::upgrade::on(request).await {
@@ -586,7 +587,8 @@ impl Server {
                             if let Some(delay) = delay {
                                 tokio::time::sleep(delay).await;
                             }
-                            websocket::serve_session(websocket::accept(upgraded).await, session, dialect).await
+                            let socket = websocket::accept(upgraded).await;
+                            websocket::serve_session_with(socket, session, dialect, needs_pongs).await
                         }
                         Err(error) => tracing::debug!(%error, "Could not upgrade a connection"),
                     }

@@ -4,12 +4,14 @@ use std::collections::HashMap;
 use std::io;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
+use futures::future::{Fuse, FusedFuture as _};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, WriteHalf};
 use tokio::net::TcpStream;
 use tokio::sync::mpsc;
 
 use crate::streaming::channels::{self, STDERR, STDOUT};
-use crate::streaming::remote::{In, Out, SessionChannels, SessionOptions, while_connected};
+use crate::streaming::remote::{CLOSE_TIMEOUT, In, Out, SessionChannels, SessionOptions, while_connected};
 use crate::streaming::spdy::{Decoder, Encoder, Frame, Headers};
 
 pub use crate::deprecated::streaming_spdy_session::*;
@@ -132,42 +134,55 @@ where
             _ => {}
         }
     }
-    let names: HashMap<u32, String> = streams.iter().map(|(name, id)| (*id, name.clone())).collect();
-    let SessionChannels { input, mut output } = start();
-    for frame in early_frames {
-        deliver(&names, frame, &input).await;
+    if let Some(status) = relay(&mut writer, &mut frames, &streams, early_frames, start()).await {
+        finish(&mut writer, &streams, &status).await;
+        while let Ok(Some(_discarded)) = tokio::time::timeout(CLOSE_TIMEOUT, frames.recv()).await {}
     }
+}
+
+/// Connects the streams to the process, and returns its status. Returns `None` if the client has disconnected.
+async fn relay<T: AsyncWrite>(
+    writer: &mut Writer<T>,
+    frames: &mut mpsc::Receiver<Frame>,
+    streams: &HashMap<String, u32>,
+    early_frames: Vec<Frame>,
+    SessionChannels { input, mut output }: SessionChannels,
+) -> Option<serde_json::Value> {
+    let names: HashMap<u32, String> = streams.iter().map(|(name, id)| (*id, name.clone())).collect();
+    let early = async {
+        for frame in early_frames {
+            deliver(&names, frame, &input).await;
+        }
+    };
+
+    // Output continues during a delivery, because a process may read more only after its output has been read.
+    let mut delivery = early.boxed().fuse();
     loop {
         tokio::select! {
+            () = &mut delivery => {}
             out = output.recv() => {
                 let (name, data) = match out {
                     Some(Out::Data(STDOUT, data)) => ("stdout", data),
                     Some(Out::Data(STDERR, data)) => ("stderr", data),
                     Some(Out::Data(..)) => continue,
-                    Some(Out::Status(status)) => {
-                        finish(&mut writer, &streams, &status).await;
-                        return;
-                    }
-                    None => {
-                        finish(&mut writer, &streams, &channels::failure("the process was lost")).await;
-                        return;
-                    }
+                    Some(Out::Status(status)) => return Some(status),
+                    None => return Some(channels::failure("the process was lost")),
                 };
                 if let Some(id) = streams.get(name) {
                     for part in data.chunks(CHUNK) {
                         if writer.send(&Frame::Data { id: *id, fin: false, data: part.to_vec() }).await.is_err() {
-                            return;
+                            return None;
                         }
                     }
                 }
             }
-            frame = frames.recv() => match frame {
+            frame = frames.recv(), if delivery.is_terminated() => match frame {
                 Some(Frame::Ping { id }) => drop(writer.send(&Frame::Ping { id }).await),
                 Some(Frame::GoAway { .. }) => {}
-                Some(frame) => deliver(&names, frame, &input).await,
+                Some(frame) => delivery = deliver(&names, frame, &input).boxed().fuse(),
                 // The client has disconnected. Closing standard input usually makes the process exit, and its output
                 // has no reader any more.
-                None => return,
+                None => return None,
             },
         }
     }
@@ -255,8 +270,11 @@ where
     let (events, mut outgoing) = mpsc::channel::<ForwardEvent>(64);
     let mut error_streams: HashMap<String, u32> = HashMap::new();
     let mut inputs: HashMap<u32, mpsc::Sender<Vec<u8>>> = HashMap::new();
+    // Output continues during a delivery, because a server may read more only after its output has been read.
+    let mut delivery = Fuse::terminated();
     loop {
         tokio::select! {
+            () = &mut delivery => {}
             event = outgoing.recv() => {
                 let sent = match event {
                     Some(ForwardEvent::Data(id, data)) => writer.send(&Frame::Data { id, fin: false, data }).await,
@@ -273,7 +291,7 @@ where
                     return;
                 }
             }
-            frame = frames.recv() => match frame {
+            frame = frames.recv(), if delivery.is_terminated() => match frame {
                 None => return,
                 Some(Frame::Ping { id }) => drop(writer.send(&Frame::Ping { id }).await),
                 Some(Frame::SynStream { id, headers, .. }) => {
@@ -303,11 +321,9 @@ where
                     tokio::spawn(forward_connection(dial(port), id, error, port, receiver, events.clone()));
                 }
                 Some(Frame::Data { id, fin, data }) => {
-                    if let Some(input) = inputs.get(&id)
-                        && !data.is_empty()
-                        && input.send(data).await.is_err()
-                    {
-                        inputs.remove(&id);
+                    if let Some(input) = inputs.get(&id).filter(|_| !data.is_empty()).cloned() {
+                        // This fails if the pod has closed the connection.
+                        delivery = async move { drop(input.send(data).await) }.boxed().fuse();
                     }
                     if fin {
                         inputs.remove(&id);
@@ -549,5 +565,40 @@ mod tests {
             fin: false,
             data: b"hi".to_vec()
         }));
+    }
+
+    #[tokio::test]
+    async fn output_arrives_while_the_process_does_not_read_its_input() {
+        let (mut client, server) = duplex(65_536);
+        let (input, mut inputs) = mpsc::channel(1);
+        let (outputs, output) = mpsc::channel(1);
+        let options = SessionOptions {
+            stdin: true,
+            ..SessionOptions::default()
+        };
+        let session = tokio::spawn(serve_session(server, options, || SessionChannels { input, output }));
+        let mut encoder = Encoder::default();
+        let streams = [
+            stream(1, &[("streamtype", "error")]),
+            stream(3, &[("streamtype", "stdin")]),
+        ];
+        let data = (0..4).map(|byte| Frame::Data {
+            id: 3,
+            fin: false,
+            data: vec![byte],
+        });
+        for frame in streams.into_iter().chain(data) {
+            client.write_all(&encoder.encode(&frame).unwrap()).await.unwrap();
+        }
+        inputs.recv().await.unwrap();
+
+        outputs.send(Out::Status(channels::exit_status(0))).await.unwrap();
+        let mut decoder = Decoder::default();
+        let end = async { while !matches!(next(&mut decoder, &mut client).await, Frame::GoAway { .. }) {} };
+        tokio::time::timeout(STREAM_CREATION_TIMEOUT, end).await.unwrap();
+
+        assert!(!session.is_finished(), "the client closes the connection");
+        drop(client);
+        session.await.unwrap();
     }
 }

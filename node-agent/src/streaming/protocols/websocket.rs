@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
@@ -16,7 +17,7 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig
 pub use crate::deprecated::streaming_websocket::*;
 use crate::live;
 use crate::streaming::channels::{self, CLOSE, Dialect, ERROR, Encoded, RESIZE, STDIN};
-use crate::streaming::remote::{CHUNK, In, Out, SessionChannels};
+use crate::streaming::remote::{CHUNK, CLOSE_TIMEOUT, In, Out, SessionChannels};
 use crate::task::Task;
 
 /// The maximum size of a message. Clients send standard input in chunks of a few kilobytes, or all available input at
@@ -24,6 +25,8 @@ use crate::task::Task;
 const MESSAGE_BYTES_MAX: usize = 32 << 20;
 /// The time that an old kubectl gets to create its streams.
 const STREAM_SETUP_TIME: Duration = Duration::from_millis(100);
+/// The amount of output after which a client that needs pongs gets one.
+const PONG_INTERVAL_BYTES: usize = 128 * 1024;
 
 /// A server's end of an upgraded connection.
 pub type Socket = WebSocketStream<TokioIo<Upgraded>>;
@@ -68,8 +71,27 @@ pub(crate) fn first_message_delay(headers: &http::HeaderMap) -> Option<Duration>
     ((29..=33).contains(&minor) && version.contains(" kubernetes/")).then_some(STREAM_SETUP_TIME)
 }
 
+/// Returns whether the output must be interleaved with unsolicited pongs (`Spec:` RFC 6455, 5.5.3).
+///
+/// client-go disconnects if it reads no pong for a minute, and the reply to a slow reader's ping waits behind megabytes
+/// of output in socket buffers.
+pub(crate) fn needs_pongs(headers: &http::HeaderMap) -> bool {
+    let agent = headers.get("user-agent").and_then(|agent| agent.to_str().ok());
+    agent.is_some_and(|agent| agent.contains(" kubernetes/"))
+}
+
 /// Serves an exec or attach session until the process exits or the client disconnects.
 pub async fn serve_session(socket: Socket, session: SessionChannels, dialect: Dialect) {
+    serve_session_with(socket, session, dialect, false).await;
+}
+
+/// Like [`serve_session`]. [`needs_pongs`] explains the last argument.
+pub(crate) async fn serve_session_with(
+    socket: WebSocketStream<impl AsyncRead + AsyncWrite + Unpin>,
+    session: SessionChannels,
+    dialect: Dialect,
+    needs_pongs: bool,
+) {
     let (mut sink, mut stream) = socket.split();
     let SessionChannels { input, mut output } = session;
     // An empty message signals that the connection is established. Every client has the error channel, whichever
@@ -77,7 +99,7 @@ pub async fn serve_session(socket: Socket, session: SessionChannels, dialect: Di
     if sink.send(message(dialect, ERROR, b"")).await.is_err() {
         return;
     }
-    let reading = async move {
+    let reading = async {
         while let Some(Ok(message)) = stream.next().await {
             let decoded = match &message {
                 Message::Binary(data) => dialect.decode(data),
@@ -108,6 +130,7 @@ pub async fn serve_session(socket: Socket, session: SessionChannels, dialect: Di
         }
     };
     let writing = async {
+        let mut bytes_since_pong = 0;
         while let Some(out) = output.recv().await {
             let (outgoing, is_last) = match out {
                 Out::Data(channel, data) => (Some(message(dialect, channel, &data)), false),
@@ -118,6 +141,7 @@ pub async fn serve_session(socket: Socket, session: SessionChannels, dialect: Di
                     true,
                 ),
             };
+            bytes_since_pong += outgoing.as_ref().map_or(0, Message::len);
             if let Some(outgoing) = outgoing
                 && sink.send(outgoing).await.is_err()
             {
@@ -126,6 +150,10 @@ pub async fn serve_session(socket: Socket, session: SessionChannels, dialect: Di
             if is_last {
                 break;
             }
+            if needs_pongs && bytes_since_pong >= PONG_INTERVAL_BYTES {
+                bytes_since_pong = 0;
+                let _ = sink.send(Message::Pong(Default::default())).await;
+            }
         }
     };
     tokio::select! {
@@ -133,9 +161,23 @@ pub async fn serve_session(socket: Socket, session: SessionChannels, dialect: Di
         // The client has disconnected. If the process is silent, no failed write would ever reveal that.
         () = reading => {}
     }
-    drop(output);
+    drop((input, output));
+    close(sink, stream).await;
+}
+
+/// Ends the output, and discards the input until the client closes the connection. See [`CLOSE_TIMEOUT`].
+async fn close<T: AsyncRead + AsyncWrite + Unpin>(
+    mut sink: SplitSink<WebSocketStream<T>, Message>,
+    stream: SplitStream<WebSocketStream<T>>,
+) {
     let _ = sink.send(normal_close()).await;
     let _ = sink.close().await;
+
+    let mut socket = sink.reunite(stream).expect("both halves are from one socket");
+    let connection = socket.get_mut();
+    let _ = connection.shutdown().await;
+    let mut discarded = vec![0; CHUNK];
+    while let Ok(Ok(1..)) = tokio::time::timeout(CLOSE_TIMEOUT, connection.read(&mut discarded)).await {}
 }
 
 /// Serves a port-forward session with two channels per port, data and error. The first message on each channel holds
@@ -198,8 +240,7 @@ pub async fn forward_channels(
         () = reading => {}
     }
     drop((readers, writers));
-    let _ = sink.send(normal_close()).await;
-    let _ = sink.close().await;
+    close(sink, stream).await;
 }
 
 async fn read_port(mut connection: OwnedReadHalf, channel: u8, to_client: mpsc::Sender<Message>) {
@@ -245,7 +286,7 @@ mod tests {
         let address = listener.local_addr().unwrap();
         let [mut client, server] = connect().await;
         let forward = forward_channels(server, vec![80, 81], async |_| TcpStream::connect(address).await);
-        let check = async {
+        let check = async move {
             drop(listener.accept().await.unwrap());
             let mut second = listener.accept().await.unwrap().0;
             for (channel, port) in [(0, 80), (1, 80), (2, 81), (3, 81)] {
@@ -265,5 +306,39 @@ mod tests {
             assert_eq!(client.next().await.unwrap().unwrap(), normal_close());
         };
         tokio::join!(forward, check);
+    }
+
+    #[tokio::test]
+    async fn a_finished_session_accepts_pings_until_its_client_has_read_everything() {
+        use futures::FutureExt as _;
+
+        for needs_pongs in [false, true] {
+            let (client, server) = tokio::io::duplex(4 * PONG_INTERVAL_BYTES);
+            let mut client = WebSocketStream::from_raw_socket(client, Role::Client, None).await;
+            let server = WebSocketStream::from_raw_socket(server, Role::Server, None).await;
+            let (input, _inputs) = mpsc::channel(1);
+            let (outputs, output) = mpsc::channel(2);
+            let data = vec![7; PONG_INTERVAL_BYTES];
+            outputs
+                .send(Out::Data(channels::STDOUT, data.clone().into()))
+                .await
+                .unwrap();
+            outputs.send(Out::Status(channels::exit_status(0))).await.unwrap();
+
+            let dialect = Dialect::choose_for("v5.channel.k8s.io", false).unwrap();
+            let mut session = Box::pin(serve_session_with(
+                server,
+                SessionChannels { input, output },
+                dialect,
+                needs_pongs,
+            ));
+            assert!((&mut session).now_or_never().is_none() && outputs.is_closed());
+            client.send(Message::Ping(Default::default())).await.unwrap();
+
+            let (messages, ()) = tokio::join!(client.map(Result::unwrap).collect::<Vec<_>>(), session);
+            assert!(messages.contains(&channel_message(channels::STDOUT, &data)));
+            assert_eq!(messages.iter().any(Message::is_pong), needs_pongs);
+            assert_eq!(messages.last(), Some(&normal_close()));
+        }
     }
 }

@@ -260,54 +260,61 @@ pub(super) async fn forward(
     let (socket, _) = client.websocket(&format!("{path}?ports={port}"), PROTOCOLS).await?;
     let (mut send, mut receive) = socket.split();
     let (mut read, mut write) = stream.split();
-    let mut header_skipped = [false; 2];
-    let mut buffer = vec![0; READ_MAX];
-    let mut reading = true;
-    loop {
-        let idle_timeout = if reading {
-            Duration::from_secs(365 * 24 * 3600)
-        } else {
-            HALF_CLOSED_IDLE_TIMEOUT
-        };
-        tokio::select! {
-            message = tokio::time::timeout(idle_timeout, receive.next()) => {
-                let Ok(message) = message else { break };
-                let data = match message {
-                    None | Some(Ok(Frame::Close(_))) => break,
-                    Some(Ok(Frame::Binary(data))) => data,
-                    Some(Ok(_)) => continue,
-                    Some(Err(error)) => return Err(error.into()),
-                };
-                let Some((&channel, mut bytes)) = data.split_first() else { continue };
-                if let Some(skipped) = header_skipped.get_mut(usize::from(channel))
-                    && !std::mem::replace(skipped, true)
-                {
-                    bytes = bytes.get(PORT_HEADER_BYTES..).unwrap_or_default();
-                }
-                if bytes.is_empty() {
-                    continue;
-                }
-                match channel {
-                    DATA => write.write_all(bytes).await?,
-                    ERROR => bail!("{}", String::from_utf8_lossy(bytes)),
-                    _ => {}
-                }
-            }
-            count = read.read(&mut buffer), if reading => {
-                let count = count?;
-                if count == 0 {
-                    // The protocol has no half-close, so keep receiving the response until the remote side closes.
-                    reading = false;
-                    continue;
-                }
-                filter(&mut buffer[..count]);
-                let mut data = Vec::with_capacity(count + 1);
-                data.push(DATA);
-                data.extend_from_slice(&buffer[..count]);
-                send.send(Frame::Binary(data.into())).await?;
+    let (upload, upload_guard) = tokio::sync::mpsc::channel::<()>(1);
+
+    let sending = async {
+        let mut buffer = vec![DATA; 1 + READ_MAX];
+        while let count @ 1.. = read.read(&mut buffer[1..]).await? {
+            filter(&mut buffer[1..=count]);
+            // After a failed write, the response may still be waiting to be read.
+            if send.send(Frame::binary(buffer[..=count].to_vec())).await.is_err() {
+                break;
             }
         }
+        drop(upload_guard);
+        anyhow::Ok(())
+    };
+    let receiving = async {
+        let mut header_skipped = [false; 2];
+        loop {
+            // The protocol has no half-close, so keep receiving the response until the remote side closes.
+            let idle = async {
+                upload.closed().await;
+                tokio::time::sleep(HALF_CLOSED_IDLE_TIMEOUT).await;
+            };
+            let message = tokio::select! {
+                biased;
+                message = receive.next() => message.transpose()?,
+                () = idle => None,
+            };
+            let data = match message {
+                None | Some(Frame::Close(_)) => return Ok(()),
+                Some(Frame::Binary(data)) => data,
+                Some(_) => continue,
+            };
+
+            let Some((&channel, mut bytes)) = data.split_first() else {
+                continue;
+            };
+            if let Some(skipped) = header_skipped.get_mut(usize::from(channel))
+                && !std::mem::replace(skipped, true)
+            {
+                bytes = bytes.get(PORT_HEADER_BYTES..).unwrap_or_default();
+            }
+            match channel {
+                DATA => write.write_all(bytes).await?,
+                ERROR if !bytes.is_empty() => bail!("{}", String::from_utf8_lossy(bytes)),
+                _ => {}
+            }
+        }
+    };
+
+    // The directions are independent, because a server may read more only after its output has been read.
+    tokio::select! {
+        Err(error) = sending => return Err(error),
+        outcome = receiving => outcome?,
     }
+
     // Close both sides. Errors are ignored because either peer may already have disconnected.
     let _ignored = write.shutdown().await;
     let _closed = send.close().await;
