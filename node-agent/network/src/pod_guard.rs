@@ -1,4 +1,5 @@
-//! The nftables chains that check the packets from pods for which the kernel has no check of its own.
+//! The nftables chains that check the packets from pods. They rely on no sysctl, because udev applies the host's
+//! `sysctl.d` to every new link, which can overwrite the agent's settings.
 //!
 //! IPv6 has no reverse path filtering, and lets a neighbour use link-local addresses, which neither policies nor the
 //! protection of the tunnel's port would recognise as a pod's. A pod may therefore send only from its own address, and
@@ -7,9 +8,10 @@
 
 use std::net::{IpAddr, Ipv6Addr};
 
-use crate::Block;
+use crate::address::nft_family;
+use crate::{Block, Family};
 
-/// The link group of the pods' links in a cluster with IPv6. Their names do not tell them from Trierarch's other links.
+/// The link group of the pods' links. Their names do not tell them from Trierarch's other links.
 pub(crate) const LINK_GROUP: u32 = 0x7472_6900;
 /// The pods' IPv6 gateway. The node's end of each veth pair has this address.
 pub(crate) const GATEWAY: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
@@ -18,6 +20,19 @@ pub(crate) const GATEWAY: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 pub(crate) const NEVER_FORWARDED: &str = "::/80";
 /// Matches the messages of address resolution.
 pub(crate) const NEIGHBOUR_DISCOVERY: &str = "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } ip6 hoplimit 255";
+
+/// Returns the chain for the IPv4 table, which runs as early as [`ipv6_chains`]. `fib` alone would let a broadcast from
+/// 0.0.0.0 pass.
+pub(crate) fn ipv4_chain() -> String {
+    format!(
+        "\tchain guard {{\n\
+         \t\ttype filter hook prerouting priority -450\n\
+         \t\tiifgroup != {LINK_GROUP} accept\n\
+         \t\tip saddr 0.0.0.0/8 drop\n\
+         \t\tfib saddr . iif oif missing drop\n\
+         \t}}\n"
+    )
+}
 
 /// Returns the chains for the IPv6 table of a node with this pod CIDR. They run before the kernel reassembles
 /// fragments and tracks connections, so a forged packet cannot affect another pod's.
@@ -36,11 +51,11 @@ pub(crate) fn ipv6_chains(pods: Block<IpAddr>) -> String {
     )
 }
 
-/// Returns the script that drops the pods' IPv4 packets in a cluster without IPv4, where no policy would see them.
-/// Reverse path filtering lets a broadcast from 0.0.0.0 pass.
-pub(crate) fn no_ipv4(table: &str) -> String {
+/// Returns the script that drops the pods' packets of a family that the node does not have, which no policy would see.
+pub(crate) fn drop_family(family: Family, table: &str) -> String {
+    let ip = nft_family(family);
     format!(
-        "add table ip {table}\ndelete table ip {table}\n\
-         table ip {table} {{ chain guard {{ type filter hook prerouting priority -450; iifgroup {LINK_GROUP} drop; }}; }}\n"
+        "add table {ip} {table}\ndelete table {ip} {table}\n\
+         table {ip} {table} {{ chain guard {{ type filter hook prerouting priority -450; iifgroup {LINK_GROUP} drop; }}; }}\n"
     )
 }

@@ -72,6 +72,8 @@ impl PodRules {
         if family == Family::V6 {
             text.push_str(&pod_guard::ipv6_chains(pods));
             text.extend(self.outside_guard.as_ref().map(OutsideGuard::chains));
+        } else {
+            text.push_str(&pod_guard::ipv4_chain());
         }
         // IPv6 cannot route a reply back to ::1. A client of `localhost` is refused at once, and then tries IPv4.
         let is_local = family.select("fib daddr type local", "ip6 saddr != ::1 fib daddr type local");
@@ -112,7 +114,7 @@ impl PodRules {
              }}\n"
         );
         if !self.has_ipv4 {
-            text.push_str(&pod_guard::no_ipv4(TABLE));
+            text.push_str(&pod_guard::drop_family(Family::V4, TABLE));
         }
         text
     }

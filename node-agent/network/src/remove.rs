@@ -28,9 +28,17 @@ pub fn node_with(pod_ranges: &[IpNet], dns: IpAddr) -> Result<(), PodNetworkErro
     }
     crate::wireguard::remove_tables().map_err(PodNetworkError::Rules)?;
     crate::wireguard::remove_link_and_routing().map_err(PodNetworkError::NodeLinks)?;
-    // A node without IPv4 has this table too.
-    nft::remove_table_of(Family::V4, pod_rules::TABLE).map_err(PodNetworkError::Rules)?;
+    pod_tables().map_err(PodNetworkError::Rules)?;
     crate::node_firewall::close_for(pod_ranges).map_err(PodNetworkError::Rules)
+}
+
+/// Removes the pods' table of both families, because a node also has it for a family that it does not use.
+pub(crate) fn pod_tables() -> Result<(), nft::NftError> {
+    // The kernel may lack IPv6.
+    if nft::list(&["list", "table", "ip6", pod_rules::TABLE]).is_ok() {
+        nft::remove_table_of(Family::V6, pod_rules::TABLE)?;
+    }
+    nft::remove_table_of(Family::V4, pod_rules::TABLE)
 }
 
 /// Removes the rules for the pods and Services of one family.

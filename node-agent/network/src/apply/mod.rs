@@ -255,6 +255,7 @@ impl PodNetwork {
     /// Returns an error if `nft` fails.
     pub async fn reload_rules(&self) -> Result<(), PodNetworkError> {
         self.with_node_blocking(|node| {
+            node.drop_unused_ipv6();
             let mut all = node.stacks.iter().filter_map(|stack| stack.rules.as_ref());
             all.try_for_each(|rules| nft::load(&rules.text()))
                 .map_err(PodNetworkError::Rules)

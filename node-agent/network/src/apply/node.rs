@@ -15,7 +15,7 @@ use crate::link::Links;
 use crate::netlink::NetlinkError;
 use crate::plan::{self, Path, PeerNode, Repair};
 use crate::pod_rules::{self, PodRules};
-use crate::{Family, netns, nft, sysctl};
+use crate::{Family, netns, nft, pod_guard, sysctl};
 
 /// The number of unchanged peers whose tunnel entries one update writes again, in case another program removed them.
 const REFRESHED_PEERS_MAX: usize = 250;
@@ -53,6 +53,7 @@ impl Node {
             next_refreshed: 0,
             options,
         };
+        veth::guard_existing(&mut node.links).map_err(PodNetworkError::NodeLinks)?;
         node.open_stacks()?;
         node.update_rules()?;
         // By default, the kernel forgets a half-closed connection and its address translation after a minute. The
@@ -83,7 +84,18 @@ impl Node {
                 stack::retire(&mut self.links, &self.options, family)?;
             }
         }
+        self.drop_unused_ipv6();
         Ok(())
+    }
+
+    /// Drops the pods' IPv6 packets if the node has only IPv4. Such a node must also work on a kernel without IPv6.
+    pub(super) fn drop_unused_ipv6(&self) {
+        if self.stack(Family::V6).is_none()
+            && std::path::Path::new("/proc/sys/net/ipv6").exists()
+            && let Err(error) = nft::load(&pod_guard::drop_family(Family::V6, pod_rules::TABLE))
+        {
+            tracing::warn!(%error, "Could not load the rule that keeps pods from using IPv6");
+        }
     }
 
     pub(super) fn stack(&self, family: Family) -> Option<&Stack> {
@@ -190,7 +202,7 @@ impl Node {
         for link in self.links.list().map_err(PodNetworkError::NodeLinks)? {
             let id = link.alias.as_deref().and_then(plan::pod_of_alias);
             if let Some(id) = id.filter(|id| stack.record.ipam().find(id).is_none()) {
-                veth::bar_from_ipv6(&mut self.links, &link, id)?;
+                veth::disable_ipv6(&link.name).map_err(PodNetworkError::setting(id))?;
             }
         }
         Ok(())
@@ -257,10 +269,7 @@ impl Node {
         if let Some(tunnel) = self.links.find(TUNNEL).map_err(PodNetworkError::NodeLinks)? {
             self.links.delete(tunnel.index).map_err(PodNetworkError::NodeLinks)?;
         }
-        if self.stack(Family::V6).is_some() {
-            nft::remove_table_of(Family::V6, pod_rules::TABLE).map_err(PodNetworkError::Rules)?;
-        }
-        nft::remove_table_of(Family::V4, pod_rules::TABLE).map_err(PodNetworkError::Rules)
+        crate::remove::pod_tables().map_err(PodNetworkError::Rules)
     }
 
     pub(super) fn has_tunnelled_peer(&self) -> bool {

@@ -6,7 +6,7 @@ use std::os::fd::BorrowedFd;
 use netlink_packet_route::address::AddressScope;
 
 use super::PodNetworkError;
-use crate::link::{Link, Links, Mac, Route, VethPair};
+use crate::link::{Links, Mac, Route, VethPair};
 use crate::netlink::NetlinkError;
 use crate::sysctl::{self, SysctlError};
 use crate::{Block, Family, netns, plan, pod_guard, pod_routes};
@@ -40,9 +40,9 @@ impl Veth<'_> {
     fn configure(&self, name: &str, links: &mut Links, pod_links: &mut Links) -> Result<(), PodNetworkError> {
         let (link_error, setting_error) = (PodNetworkError::links(self.id), PodNetworkError::setting(self.id));
         let outer = self.create(name, links, pod_links).map_err(link_error)?;
+        links.set_group(outer, pod_guard::LINK_GROUP).map_err(link_error)?;
         set_ipv4_options(name).map_err(setting_error)?;
         if self.addresses.iter().any(|(ip, _)| ip.is_ipv6()) {
-            links.set_group(outer, pod_guard::LINK_GROUP).map_err(link_error)?;
             sysctl::enable_static_ipv6(name).map_err(setting_error)?;
             netns::run_in_netns(self.netns, enable_ipv6_in_pod)
                 .map_err(PodNetworkError::netns(self.id))?
@@ -125,16 +125,21 @@ pub(super) fn route_to_pod(
     }
 }
 
-/// Keeps a pod that has no IPv6 address from using IPv6. The sysctl alone is not enough, because setting
-/// `net.ipv6.conf.all.disable_ipv6` to 0 overwrites it.
-pub(super) fn bar_from_ipv6(links: &mut Links, link: &Link, id: &str) -> Result<(), PodNetworkError> {
-    links
-        .set_group(link.index, pod_guard::LINK_GROUP)
-        .map_err(PodNetworkError::links(id))?;
-    disable_ipv6(&link.name).map_err(PodNetworkError::setting(id))
+/// Subjects all pods to the rules of [`pod_guard`]. Release 1.0 did not do that for pods without IPv6.
+pub(super) fn guard_existing(links: &mut Links) -> Result<(), NetlinkError> {
+    for link in links.list()? {
+        if link.alias.as_deref().and_then(plan::pod_of_alias).is_some()
+            && let Err(error) = links.set_group(link.index, pod_guard::LINK_GROUP)
+            // The pod may have just ended.
+            && error.errno() != Some(libc::ENODEV)
+        {
+            return Err(error);
+        }
+    }
+    Ok(())
 }
 
-fn disable_ipv6(link: &str) -> Result<(), SysctlError> {
+pub(super) fn disable_ipv6(link: &str) -> Result<(), SysctlError> {
     sysctl::set_if_exists(&format!("net/ipv6/conf/{link}/accept_ra"), "0")?;
     sysctl::set_if_exists(&format!("net/ipv6/conf/{link}/disable_ipv6"), "1")
 }

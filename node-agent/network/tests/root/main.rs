@@ -13,5 +13,6 @@ mod pods;
 mod pods_ipv6;
 mod relay;
 mod services;
+mod source_check;
 mod wireguard;
 mod world;

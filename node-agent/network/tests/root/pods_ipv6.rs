@@ -192,7 +192,7 @@ fn a_host_port_serves_the_family_of_its_address() {
 fn older_pods_keep_only_ipv4_while_ipv6_comes_and_goes() {
     let mut site = Site::new(&[V4], true);
     let (old, old_ips) = site.one.pod("old");
-    assert!(!sh(&site.one.space, "nft list tables").contains("ip6"));
+    let without_ipv6 = sh(&site.one.space, "nft list ruleset ip6");
     assert!(site.one.restart(&[V4, V6], &["old"]).is_empty());
     site.two.restart(&[V4, V6], &[]);
     let (_new, (server, _)) = (site.one.pod("new"), site.two.pod("server"));
@@ -216,8 +216,9 @@ fn older_pods_keep_only_ipv4_while_ipv6_comes_and_goes() {
     assert_eq!(receive(&socket), "10.244.1.1 10.131.0.21:99");
 
     assert_eq!(site.one.restart(&[V4], &["old", "new"]), ["new"]);
-    let left = sh(&site.one.space, "nft list tables; ip -6 route; ip -6 address");
-    assert!(!left.contains("ip6") && !left.contains("fd01"), "{left}");
+    let left = sh(&site.one.space, "ip -6 route; ip -6 address");
+    assert!(!left.contains("fd01"), "{left}");
+    assert_eq!(sh(&site.one.space, "nft list ruleset ip6"), without_ipv6);
     assert_eq!(seen_as(&old, "10.244.2.1", 80), "10.244.1.1");
 }
 
