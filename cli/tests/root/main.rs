@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic is the intended way for a test to fail")]
 
 mod data_dir;
+mod package;
 mod registry;
 mod run;
 #[path = "../support/mod.rs"]
