@@ -80,6 +80,15 @@ impl Manifest {
         self.template().into_iter().flat_map(template_images)
     }
 
+    /// Returns whether the object's pods keep data, as those of a database do.
+    pub fn is_stateful(&self) -> bool {
+        let mut volumes = self
+            .template()
+            .into_iter()
+            .flat_map(|pod| items(&pod["spec"], "volumes"));
+        self.id.group_kind() == ("apps", "StatefulSet") || volumes.any(|volume| has(volume, "persistentVolumeClaim"))
+    }
+
     /// Returns whether a change deletes the object and creates it again, because few of its fields can be updated.
     pub fn is_recreated(&self) -> bool {
         matches!(self.id.group_kind(), ("", "Pod") | ("batch", "Job"))

@@ -14,6 +14,7 @@ mod retention;
 mod rollout;
 mod sources;
 mod target;
+mod unread;
 mod updater;
 mod watcher;
 
@@ -68,6 +69,9 @@ pub struct Args {
 
 fn parse_image(text: &str) -> Result<(String, PathBuf), String> {
     let (name, directory) = text.split_once('=').ok_or("expected NAME=DIR")?;
+    if directory.is_empty() {
+        return Err("DIR is empty: write . for the application's directory".to_owned());
+    }
     let repository = sources::repository(name).ok_or_else(|| format!("{name:?} is not a valid image name"))?;
     Ok((repository, directory.into()))
 }

@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
+use trierarch_api::dev::APPLICATION_LABEL;
+use trierarch_api::json::has;
 use trierarch_images::build::ContextFilter;
 
 use super::manifest::{self, Manifest};
-use super::sources;
+use super::{sources, unread};
 
 const MANIFEST_DIRECTORIES: [&str; 3] = ["k8s", "deploy", "manifests"];
 /// How many levels of subdirectories are searched for Containerfiles.
@@ -32,6 +34,10 @@ pub struct Project {
     pub contexts: BTreeMap<String, BuildContext>,
     /// The directories with a Containerfile from which no image is built.
     pub unused: Vec<PathBuf>,
+    /// The subdirectories of the manifests' directories that have manifests, which are not read.
+    pub skipped: Vec<PathBuf>,
+    /// The name of the only image, if neither `--image` nor a directory's name says that it is to be built.
+    guessed_image: Option<String>,
 }
 
 pub struct BuildContext {
@@ -96,23 +102,55 @@ impl Layout {
         let images = manifests.iter().flat_map(Manifest::images);
         let repositories = images.filter_map(sources::repository).collect();
         let mut contexts = BTreeMap::new();
+        let mut guessed_image = None;
         for (repository, directory) in sources::assign(&repositories, &directories, &self.images)? {
+            if sources::is_guess(&repository, &directory, &self.images) {
+                guessed_image = Some(sources::short_name(&repository).to_owned());
+            }
             directories.retain(|other| *other != directory);
             let filter = ContextFilter::read(&directory)?;
             contexts.insert(repository, BuildContext { directory, filter });
+        }
+
+        let skipped = self.skipped_directories()?;
+        if let (Some(image), Some(directory)) = (&guessed_image, skipped.first()) {
+            anyhow::bail!(
+                "cannot tell whether {image} is the image to build, because the manifests in {} are not read: name \
+                 each directory of manifests with -f, or the image with --image NAME=DIR",
+                directory.display()
+            );
         }
         Ok(Project {
             manifests,
             contexts,
             unused: directories,
+            skipped,
+            guessed_image,
         })
+    }
+
+    fn skipped_directories(&self) -> anyhow::Result<Vec<PathBuf>> {
+        let mut below = Vec::new();
+        // The subdirectories of the root are the application's source code.
+        for directory in self
+            .manifests
+            .iter()
+            .filter(|path| path.is_dir() && **path != self.root)
+        {
+            below.extend(unread::visible_entries(directory)?);
+        }
+
+        below.retain(|path| unread::may_have_manifests(path, &|file| self.may_be_manifest(file)));
+        Ok(below)
     }
 
     fn read_manifests(&self, namespace: &str) -> anyhow::Result<Vec<Manifest>> {
         let mut files = BTreeSet::new();
         for path in &self.manifests {
+            unread::refuse_kustomization(path)?;
             if path.is_dir() {
-                files.extend(entries(path).filter(|file| self.may_be_manifest(file) && file.is_file()));
+                let entries = unread::visible_entries(path)?.into_iter();
+                files.extend(entries.filter(|file| self.may_be_manifest(file) && file.is_file()));
             } else if self.is_named {
                 files.insert(path.clone());
             }
@@ -165,7 +203,7 @@ impl Layout {
 
     fn may_be_manifest(&self, path: &Path) -> bool {
         let name = file_name(path);
-        let has_extension = [".yaml", ".yml", ".json"].iter().any(|suffix| name.ends_with(suffix));
+        let has_extension = unread::has_manifest_extension(path);
         self.manifests.iter().any(|known| {
             known == path || has_extension && !name.starts_with('.') && path.parent() == Some(known.as_path())
         })
@@ -190,6 +228,20 @@ impl Layout {
 }
 
 impl Project {
+    /// Fails if a guessed image would replace that of an existing stateful workload which `dev` has not deployed.
+    pub fn ensure_may_replace(&self, workload: &Manifest, last_applied: Option<&Manifest>) -> anyhow::Result<()> {
+        let template = last_applied.and_then(Manifest::template);
+        let is_own = template.is_some_and(|pod| has(&pod["metadata"]["labels"], APPLICATION_LABEL));
+        match &self.guessed_image {
+            Some(image) if workload.is_stateful() && !is_own => anyhow::bail!(
+                "{} already exists and keeps data, and the Containerfile may not be that of its image {image}, so \
+                 nothing was changed: add the application's manifests, or restart dev with --image NAME=DIR",
+                workload.id
+            ),
+            _ => Ok(()),
+        }
+    }
+
     /// Fails if an image that was built, from the directory in `built`, would now be pulled from a registry.
     pub fn ensure_still_builds(&self, built: &BTreeMap<String, PathBuf>) -> anyhow::Result<()> {
         for image in self.manifests.iter().flat_map(Manifest::images) {
@@ -289,6 +341,68 @@ mod tests {
         ] {
             let path = layout.root.join(name);
             assert_eq!(project.depends_on(&layout, &path, is_directory), expected, "{name}");
+        }
+    }
+
+    const DATABASE: &str = "apiVersion: apps/v1\nkind: StatefulSet\nmetadata: {name: db}\n\
+                            spec: {template: {spec: {containers: [{image: postgres}]}}}";
+
+    /// Loads a project that has a Dockerfile, a database in `k8s/db.yaml`, and the file `other`.
+    fn load_with(other: &str, named: &[&str], images: &[(String, PathBuf)]) -> anyhow::Result<Project> {
+        let root = tempfile::tempdir().unwrap();
+        for (name, text) in [
+            ("Dockerfile", "FROM scratch"),
+            ("k8s/db.yaml", DATABASE),
+            (other, "apiVersion: v1"),
+        ] {
+            let path = root.path().join(name);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        }
+
+        let named = Vec::from_iter(named.iter().map(|name| root.path().join(name)));
+        Layout::new(root.path(), &named, images)?.load("default")
+    }
+
+    #[test]
+    fn the_image_is_not_guessed_while_manifests_are_skipped() {
+        let other = "k8s/app/base/web.yaml";
+        for named in [&[][..], &["k8s"]] {
+            let error = load_with(other, named, &[]).err().unwrap().to_string();
+            assert!(error.contains("k8s/app are not read"), "{error}");
+        }
+
+        let chosen = [super::super::parse_image("postgres=.").unwrap()];
+        assert!(load_with(other, &[], &chosen).unwrap().skipped[0].ends_with("k8s/app"));
+        assert!(
+            load_with(other, &["k8s", "k8s/app/base"], &[])
+                .unwrap()
+                .skipped
+                .is_empty()
+        );
+    }
+
+    #[test]
+    fn a_guessed_image_does_not_replace_an_existing_database() {
+        let project = load_with("k8s/docs/notes.txt", &[], &[]).unwrap();
+        let database = &project.manifests[0];
+        let deployed_by_dev = super::super::plan::render(&project.manifests, &BTreeMap::new(), "shop");
+        assert!(project.ensure_may_replace(database, None).is_err());
+        assert!(project.ensure_may_replace(database, Some(database)).is_err());
+        assert!(project.ensure_may_replace(database, deployed_by_dev.first()).is_ok());
+    }
+
+    #[test]
+    fn a_kustomization_is_refused_unless_other_files_are_named() {
+        for (file, named) in [
+            ("k8s/kustomization.yaml", &[][..]),
+            ("kustomization.yml", &[]),
+            ("k8s/Kustomization", &["k8s"]),
+            ("k8s/kustomization.yaml", &["k8s/db.yaml", "k8s/kustomization.yaml"]),
+        ] {
+            let error = load_with(file, named, &[]).err().unwrap().to_string();
+            assert!(error.contains("does not run Kustomize"), "{error}");
+            assert!(load_with(file, &["k8s/db.yaml"], &[]).is_ok());
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Decides which image of the manifests is built from which directory.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use anyhow::ensure;
 use trierarch_images::Reference;
@@ -14,6 +14,17 @@ pub fn repository(image: &str) -> Option<String> {
 /// Returns the last part of a repository's name.
 pub fn short_name(repository: &str) -> &str {
     repository.rsplit('/').next().unwrap_or(repository)
+}
+
+/// Returns whether [`assign`] has chosen `directory` only because there is one image and one Containerfile.
+pub fn is_guess(repository: &str, directory: &Path, given: &[(String, PathBuf)]) -> bool {
+    given.is_empty() && !has_name(directory, short_name(repository))
+}
+
+fn has_name(directory: &Path, name: &str) -> bool {
+    directory
+        .file_name()
+        .is_some_and(|last| last.eq_ignore_ascii_case(name))
 }
 
 /// Returns the build context of each repository that is built. `directories` are those with a Containerfile, and
@@ -49,12 +60,11 @@ pub fn assign(
             continue;
         }
         let name = short_name(repository);
-        let matching = Vec::from_iter(directories.iter().filter(|directory| {
-            directory
-                .file_name()
-                .is_some_and(|last| last.eq_ignore_ascii_case(name))
-                && given.iter().all(|(_, taken)| taken != *directory)
-        }));
+        let matching = Vec::from_iter(
+            directories
+                .iter()
+                .filter(|directory| has_name(directory, name) && given.iter().all(|(_, taken)| taken != *directory)),
+        );
         ensure!(
             matching.len() < 2,
             "several directories named {name} have a Containerfile: choose one with --image {name}=DIR"

@@ -72,6 +72,12 @@ impl Updater {
                 directory.display()
             ));
         }
+        for directory in &project.skipped {
+            note(format!(
+                "Not deploying the manifests in {}. To deploy them, name each directory with -f.",
+                directory.display()
+            ));
+        }
         Ok(Self {
             watcher: Watcher::new()?,
             builder: Builder::new(&target, &application)?,

@@ -30,7 +30,9 @@ impl Updater {
             match object {
                 Some(object) => {
                     let stored = has(&object, "kind").then(|| Manifest::new(object, &manifest.source, &id.namespace));
-                    previous.extend(self.applied.get(id).cloned().or(stored));
+                    let last_applied = self.applied.get(id).cloned().or(stored);
+                    self.project.ensure_may_replace(manifest, last_applied.as_ref())?;
+                    previous.extend(last_applied);
                 }
                 // Such a Job is meant to disappear, and must not run again on every save.
                 None if has(&manifest.object["spec"], "ttlSecondsAfterFinished") => {}
