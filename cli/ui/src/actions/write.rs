@@ -3,7 +3,7 @@
 use anyhow::ensure;
 use serde_json::{Value, json};
 use trierarch_api::json::{at, unset};
-use trierarch_client::{Client, PatchKind};
+use trierarch_client::{Client, Error, PatchKind};
 use trierarch_console::clock;
 use trierarch_kubectl::{escape, job_from_cron_job};
 
@@ -45,10 +45,14 @@ pub async fn perform(client: &Client, operation: Operation, id: &ObjectId, uid: 
     let patch = json!({"metadata": {"uid": uid}, "spec": spec});
     let path = format!("{}?{FIELD_MANAGER}", id.api_path());
     match client.patch::<Value>(&path, PatchKind::Merge, &patch).await {
-        Err(error) if error.to_string().contains("metadata.uid") => Err(replaced(id)),
+        Err(error) if is_about_uid(&error) => Err(replaced(id)),
         Err(error) => Err(error.into()),
         Ok(_) => Ok(format!("{verb} {id}.")),
     }
+}
+
+fn is_about_uid(error: &Error) -> bool {
+    matches!(error, Error::Api(error) if error.causes.iter().any(|cause| cause.field == "metadata.uid"))
 }
 
 /// Reads an object, and fails if it has another UID.
@@ -74,4 +78,26 @@ async fn run(client: &Client, id: &ObjectId, uid: &str) -> anyhow::Result<String
     );
     let job: Value = client.create(&path, &job).await?;
     Ok(format!("Started Job {}.", at(&job, "/metadata/name")))
+}
+
+#[cfg(test)]
+mod tests {
+    use trierarch_api::ApiError;
+
+    use super::*;
+
+    #[test]
+    fn a_replaced_object_is_recognised_by_the_field_and_not_by_the_message() {
+        let rejection = |field: &str, message: &str| {
+            let cause = json!({"reason": "FieldValueInvalid", "field": field, "message": message});
+            let status =
+                json!({"kind": "Status", "reason": "Invalid", "message": message, "details": {"causes": [cause]}});
+            Error::Api(ApiError::from_status(&status, 422))
+        };
+        assert!(is_about_uid(&rejection("metadata.uid", "any text")));
+        assert!(!is_about_uid(&rejection(
+            "spec",
+            "a policy forbids a fieldRef to metadata.uid"
+        )));
+    }
 }
