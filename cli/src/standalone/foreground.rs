@@ -12,6 +12,7 @@ use super::launch::Started;
 use super::log::LogReader;
 use super::monitor_process;
 use super::streams::{self, TerminalEvent, UntilDetach};
+use super::throttle::Throttle;
 
 /// The interval at which the log is polled for new output.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -107,12 +108,13 @@ impl Engine {
                 .transpose()?;
             while !detached.load(Ordering::Relaxed) {
                 if let Some(code) = container.wait(Some(POLL_INTERVAL))? {
-                    let _ignored = output.map(std::thread::JoinHandle::join);
+                    output.map(streams::finish).transpose()?;
                     return Ok(code);
                 }
             }
             return Ok(0);
         }
+        let mut throttle = Throttle::attach(runtime, id);
         if stdin
             && let Ok(attached) = runtime.attach(id, true, false, false)
             && let Some(stdin) = attached.stdin
@@ -120,8 +122,9 @@ impl Engine {
             streams::copy(std::io::stdin(), streams::file(stdin))?;
         }
         loop {
-            let code = container.wait(Some(POLL_INTERVAL))?;
-            log.read_new().into_iter().try_for_each(super::log::LogEntry::show)?;
+            let has_waited = throttle.advance(POLL_INTERVAL)?;
+            let code = container.wait(Some(if has_waited { Duration::ZERO } else { POLL_INTERVAL }))?;
+            log.read_new()?.into_iter().try_for_each(super::log::LogEntry::show)?;
             if let Some(code) = code {
                 return Ok(code);
             }
@@ -195,7 +198,7 @@ impl Engine {
             }
         };
         for output in outputs {
-            let _ignored = output.join();
+            streams::finish(output)?;
         }
         drop(raw);
         Ok(exit.code)

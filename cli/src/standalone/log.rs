@@ -93,33 +93,51 @@ impl LogReader {
     }
 
     /// Returns the entries written since the last call. An incompletely written entry is buffered for a later call.
-    pub fn read_new(&mut self) -> Vec<LogEntry> {
+    ///
+    /// # Errors
+    /// Fails if the log cannot be read, or if rotation may have deleted output that was not read.
+    pub fn read_new(&mut self) -> std::io::Result<Vec<LogEntry>> {
         loop {
             if self.file.is_none() {
                 // The file does not exist until the container writes output.
                 self.file = File::open(&self.path).ok();
             }
             let Some(file) = &mut self.file else { break };
-            // The next call retries a failed read.
-            let _read = file.read_to_end(&mut self.buffer);
+            file.read_to_end(&mut self.buffer)?;
             let open_inode = file.metadata().map(|meta| meta.ino()).ok();
             let path_inode = std::fs::metadata(&self.path).map(|meta| meta.ino()).ok();
             if open_inode == path_inode || path_inode.is_none() {
                 break;
             }
-            // The log was rotated: read the rest of the old file, then open the new one.
-            let _read = file.read_to_end(&mut self.buffer);
-            self.file = None;
+            // The log was rotated: read the rest of the old file, then open the next one.
+            file.read_to_end(&mut self.buffer)?;
+            self.file = Some(open_next(&self.path, file)?);
         }
         let Some(end) = self.buffer.iter().rposition(|byte| *byte == b'\n') else {
-            return Vec::new();
+            return Ok(Vec::new());
         };
         let unfinished = self.buffer.split_off(end + 1);
         let complete = std::mem::replace(&mut self.buffer, unfinished);
-        complete[..end]
+        Ok(complete[..end]
             .split(|byte| *byte == b'\n')
             .filter_map(LogEntry::parse)
-            .collect()
+            .collect())
+    }
+}
+
+/// Opens the file that follows `finished`, which has been rotated away from `path`.
+fn open_next(path: &Path, finished: &File) -> std::io::Result<File> {
+    let inode = finished.metadata()?.ino();
+    // If this file is rotated too after it was opened, the list has it.
+    let current = File::open(path);
+    let files = rotated(path);
+
+    let is_finished = |file: &PathBuf| std::fs::metadata(file).is_ok_and(|metadata| metadata.ino() == inode);
+    match files.iter().position(is_finished) {
+        Some(index) => files.get(index + 1).map_or(current, File::open),
+        None => Err(std::io::Error::other(
+            "the output is incomplete, because the container's log was rotated faster than it was read",
+        )),
     }
 }
 
@@ -134,7 +152,13 @@ fn rotated(path: &Path) -> Vec<PathBuf> {
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
         .map(|entry| entry.path())
         .collect();
-    found.sort();
+    // Within one second, the shim reuses the name of a file that it has deleted.
+    found.sort_by_cached_key(|file| {
+        (
+            std::fs::metadata(file).and_then(|metadata| metadata.modified()).ok(),
+            file.clone(),
+        )
+    });
     found
 }
 
@@ -173,17 +197,17 @@ mod tests {
         std::fs::write(dir.path().join("log.20260101-000000"), "t stdout F old\n").expect("written");
         let mut reader = LogReader::open(&path);
         assert_eq!(
-            texts(reader.read_new()),
+            texts(reader.read_new().unwrap()),
             ["old\n"],
             "what was rotated away comes first, also while there is no new file yet"
         );
         std::fs::write(&path, "t stdout F one  two\nt stderr P thr").expect("written");
-        assert_eq!(texts(reader.read_new()), ["one  two\n"]);
+        assert_eq!(texts(reader.read_new().unwrap()), ["one  two\n"]);
         let mut file = std::fs::OpenOptions::new().append(true).open(&path).expect("opened");
         file.write_all(b"ee\nt stdout F \n").expect("written");
         std::fs::rename(&path, dir.path().join("log.20260101-000001")).expect("renamed");
         std::fs::write(&path, "t stdout F new\n").expect("written");
-        let fresh = reader.read_new();
+        let fresh = reader.read_new().unwrap();
         assert!(fresh[0].is_stderr && !fresh[0].ends_line);
         assert_eq!(texts(fresh), ["three", "\n", "new\n"]);
     }
@@ -205,5 +229,21 @@ mod tests {
         assert_eq!(texts(tail(all.clone(), 2)), ["b1", "b2\n", "c\n"]);
         assert_eq!(texts(tail(all.clone(), 0)), Vec::<String>::new());
         assert_eq!(tail(all, 9).len(), 4);
+    }
+
+    #[test]
+    fn a_slow_reader_gets_every_rotated_file_or_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("log");
+        let mut reader = LogReader::from_now(&path).unwrap();
+        let mut slower = LogReader::from_now(&path).unwrap();
+        for number in ["1", "2"] {
+            std::fs::rename(&path, path.with_extension(number)).unwrap();
+            std::fs::write(&path, format!("t stdout F {number}\n")).unwrap();
+        }
+        assert_eq!(texts(reader.read_new().unwrap()), ["1\n", "2\n"]);
+
+        std::fs::remove_file(path.with_extension("1")).unwrap();
+        assert!(slower.read_new().is_err());
     }
 }

@@ -20,5 +20,6 @@ mod published;
 pub mod record;
 pub mod restart;
 pub mod streams;
+mod throttle;
 pub mod view;
 pub mod volumes;

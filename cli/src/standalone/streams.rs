@@ -58,18 +58,34 @@ pub fn terminal_size() -> Option<TerminalSize> {
 
 /// Spawns a thread that copies until either end closes. Do not join the thread if the source, such as standard input,
 /// may never close.
-pub fn copy(from: impl Read + Send + 'static, to: impl Write + Send + 'static) -> std::io::Result<JoinHandle<()>> {
+pub fn copy(
+    from: impl Read + Send + 'static,
+    to: impl Write + Send + 'static,
+) -> std::io::Result<JoinHandle<std::io::Result<()>>> {
     let (mut from, mut to) = (from, to);
     let work = move || {
         let mut buffer = vec![0; 16 * 1024];
         // After the last process exits, reading a pty master returns an error instead of EOF.
-        while let Ok(count) = from.read(&mut buffer) {
-            if count == 0 || to.write_all(&buffer[..count]).and_then(|()| to.flush()).is_err() {
-                return;
-            }
+        while let Ok(count @ 1..) = from.read(&mut buffer) {
+            to.write_all(&buffer[..count])?;
+            to.flush()?;
         }
+        Ok(())
     };
     std::thread::Builder::new().name("stream".to_owned()).spawn(work)
+}
+
+/// Waits until a thread of [`copy`] has written all output.
+///
+/// # Errors
+/// Fails if a write has failed, unless the reader has closed its pipe.
+pub fn finish(copying: JoinHandle<std::io::Result<()>>) -> anyhow::Result<()> {
+    match copying.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic)) {
+        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
+            anyhow::bail!("cannot write the output: {error}")
+        }
+        _ => Ok(()),
+    }
 }
 
 /// Reads keyboard input until the detach sequence: Ctrl-P, then Ctrl-Q.

@@ -178,7 +178,7 @@ pub fn logs(args: &LogsArgs) -> anyhow::Result<()> {
         let text = [time, entry.text.clone()].concat();
         log::LogEntry { text, ..entry }.show()
     };
-    let first = reader.read_new();
+    let first = reader.read_new()?;
     for entry in args
         .tail
         .map_or_else(|| first.clone(), |count| log::tail(first.clone(), count))
@@ -188,7 +188,7 @@ pub fn logs(args: &LogsArgs) -> anyhow::Result<()> {
     let mut exited = !args.follow;
     while !exited {
         exited = container.wait(Some(POLL_INTERVAL))?.is_some();
-        for entry in reader.read_new() {
+        for entry in reader.read_new()? {
             show(entry)?;
         }
     }
