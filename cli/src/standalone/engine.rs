@@ -18,11 +18,12 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use trierarch_images::{Digest, Store};
 use trierarch_network::dns::relay::Sockets;
+use trierarch_runtime::spec::MountKind;
 use trierarch_runtime::{ContainerState, ContainerStatus, Runtime, RuntimeConfig};
 
 use super::options::{self, Network};
 use super::record::{Record, RunOutcome};
-use super::volumes::Volumes;
+use super::volumes::{Volume, Volumes};
 use super::{monitor_process, network};
 use crate::cluster::cgroup;
 use crate::cluster::process::{ProcessId, boot_id};
@@ -321,7 +322,7 @@ impl Engine {
             .filter(|_| volumes)
             .filter_map(|name| self.volumes().get(name))
         {
-            if volume.anonymous && self.users_of(&volume.name).is_empty() {
+            if volume.anonymous && self.users_of(&volume).is_ok_and(|users| users.is_empty()) {
                 self.volumes().remove(&volume.name)?;
             }
         }
@@ -329,12 +330,41 @@ impl Engine {
     }
 
     /// Returns the names of the containers, running or not, that use a volume.
-    pub fn users_of(&self, volume: &str) -> Vec<String> {
-        let users = self
-            .list()
-            .into_iter()
-            .filter(|container| container.record.volumes.values().any(|name| name == volume));
-        users.map(|container| container.name().to_owned()).collect()
+    ///
+    /// # Errors
+    /// Fails if the record of a container cannot be read, because that container may use the volume.
+    pub fn users_of(&self, volume: &Volume) -> anyhow::Result<Vec<String>> {
+        let unknown = |path: &Path| {
+            format!(
+                "cannot tell whether volume {} is in use: repair or delete {}, which cannot be read",
+                volume.name,
+                path.display()
+            )
+        };
+        let containers = self.base.join("data");
+        let entries = match std::fs::read_dir(&containers) {
+            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
+            entries => entries.with_context(|| unknown(&containers))?,
+        };
+
+        let mut users = Vec::new();
+        for entry in entries {
+            let data = entry.with_context(|| unknown(&containers))?.path();
+            let record = match Record::load(&data) {
+                Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => continue,
+                record => record.with_context(|| unknown(&data))?,
+            };
+            // A record that was rebuilt from a running container has only the mounts.
+            let mut mounts = record.spec.mounts.iter();
+            if record.volumes.values().any(|name| *name == volume.name)
+                || mounts.any(|mount| matches!(&mount.kind, MountKind::Bind { source, .. } if *source == volume.path))
+            {
+                users.push(record.spec.name);
+            }
+        }
+
+        users.sort();
+        Ok(users)
     }
 
     /// Releases a run's processes, namespaces, address and ports. After the last run, also removes the shared parent

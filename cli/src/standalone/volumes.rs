@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
+use std::io::ErrorKind;
 use std::os::fd::{AsFd as _, BorrowedFd};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -75,7 +76,11 @@ impl Volumes {
 
     pub fn get(&self, name: &str) -> Option<Volume> {
         let dir = is_valid_name(name).then(|| self.base.join(name))?;
-        let stored = serde_json::from_slice(&fs::read(dir.join(FILE)).ok()?).unwrap_or_default();
+        // A volume whose metadata cannot be read still has its data. It counts as named, and has no labels.
+        let stored = match fs::read(dir.join(FILE)) {
+            Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => return None,
+            bytes => serde_json::from_slice(&bytes.unwrap_or_default()).unwrap_or_default(),
+        };
         Some(Volume {
             name: name.to_owned(),
             path: dir.join(DATA),
@@ -118,11 +123,12 @@ impl Volumes {
             path: dir.join(DATA),
         };
         let make = || -> std::io::Result<()> {
-            trees::remove(&dir)?;
-            fs::create_dir_all(&volume.path)?;
-            fs::set_permissions(&volume.path, Permissions::from_mode(0o755))?;
+            if !volume.path.try_exists()? {
+                fs::create_dir_all(&volume.path)?;
+                fs::set_permissions(&volume.path, Permissions::from_mode(0o755))?;
+            }
             private::write(&dir.join(FILE), &serde_json::to_vec(&volume)?)?;
-            // If a power failure lost the metadata, the volume would be recreated empty.
+            // If a power failure lost the metadata, the volume would not be listed.
             [&dir.join(FILE), &dir, &self.base]
                 .into_iter()
                 .try_for_each(|path| File::open(path)?.sync_all())
@@ -173,5 +179,21 @@ mod tests {
         }
         volumes.remove("db").unwrap();
         assert_eq!((volumes.list().len(), first.path.exists()), (1, false));
+    }
+
+    #[test]
+    fn data_survives_lost_and_unreadable_metadata() {
+        let dir = tempfile::tempdir().unwrap();
+        let volumes = Volumes::new(dir.path().to_owned());
+        let open = || volumes.ensure(Some("db"), BTreeMap::new()).unwrap();
+        let metadata = dir.path().join("db").join(FILE);
+        fs::write(open().path.join("rows"), "").unwrap();
+
+        fs::remove_file(&metadata).unwrap();
+        assert!(open().path.join("rows").exists());
+
+        fs::remove_file(&metadata).unwrap();
+        fs::create_dir(&metadata).unwrap();
+        assert!(open().path.join("rows").exists() && !open().anonymous);
     }
 }

@@ -103,10 +103,16 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         Action::Create { label, name } => volumes
             .ensure(name.as_deref(), label.iter().cloned().collect())
             .map(|volume| println!("{}", volume.name)),
-        Action::Rm { force, names } => for_each_name(names, |name| match (find(name), engine.users_of(name)) {
-            (Err(_), _) if *force => Ok(()),
-            (Ok(_), users) if !users.is_empty() => bail!("volume {name} is in use: remove {} first", users.join(", ")),
-            (volume, _) => volumes.remove(&volume?.name),
+        Action::Rm { force, names } => for_each_name(names, |name| {
+            let volume = match find(name) {
+                Err(_) if *force => return Ok(()),
+                volume => volume?,
+            };
+            let users = engine.users_of(&volume)?;
+            if !users.is_empty() {
+                bail!("volume {name} is in use: remove {} first", users.join(", "));
+            }
+            volumes.remove(&volume.name)
         }),
         Action::Inspect { format, names } => {
             let described = names.iter().map(|name| {
@@ -121,7 +127,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         Action::Prune { all, filter, .. } => {
             let mut freed_bytes = 0;
             for volume in matching_volumes(&engine, filter) {
-                if (*all || volume.anonymous) && engine.users_of(&volume.name).is_empty() {
+                if (*all || volume.anonymous) && engine.users_of(&volume)?.is_empty() {
                     freed_bytes += trierarch_runtime::trees::used_bytes(&volume.path);
                     volumes.remove(&volume.name)?;
                     println!("{}", volume.name);
@@ -141,7 +147,7 @@ fn matching_volumes(engine: &Engine, filters: &[Filter]) -> Vec<crate::standalon
     all.retain(|volume| {
         filter::passes(filters, &volume.labels, |key, value| match key {
             "name" => volume.name.contains(value),
-            _ => engine.users_of(&volume.name).is_empty() == matches!(value, "true" | "1"),
+            _ => engine.users_of(volume).is_ok_and(|users| users.is_empty()) == matches!(value, "true" | "1"),
         })
     });
     all
