@@ -224,3 +224,40 @@ fn invalid_options_are_rejected_before_anything_is_created() {
         assert!(!cluster.data().exists(), "{args:?} left something");
     }
 }
+
+#[test]
+fn a_wrong_or_damaged_data_directory_loses_nothing() {
+    let cluster = TestCluster::new("none", "unused");
+    let photo = cluster.data().join("images/photo.jpg");
+    std::fs::create_dir_all(photo.parent().unwrap()).unwrap();
+    std::fs::write(&photo, "").unwrap();
+    let refuses = |line: &str, reason: &str| {
+        let output = cluster
+            .command(&[])
+            .args(line.split(' '))
+            .current_dir(cluster.data())
+            .output()
+            .unwrap();
+        let has_reason = String::from_utf8_lossy(&output.stderr).contains(reason);
+        assert!(
+            !output.status.success() && has_reason && photo.exists(),
+            "{line}: {output:?}"
+        );
+    };
+
+    refuses("down --images", "is not an image store");
+    refuses("leave --force", "no master or node found");
+    refuses("raft restore backup --new-identity --token x", "pass only one");
+    for (line, record) in [("down --images", "cluster.json"), ("leave --force", "machine.json")] {
+        refuses(&format!("{line} --data-dir="), "a value is required");
+
+        let record = cluster.data().join(record);
+        std::fs::write(&record, "").unwrap();
+        refuses(line, "is damaged");
+
+        std::fs::remove_file(&record).unwrap();
+        std::fs::create_dir(&record).unwrap();
+        refuses(line, "cannot read");
+        std::fs::remove_dir(&record).unwrap();
+    }
+}

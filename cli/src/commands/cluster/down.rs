@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use anyhow::{Context as _, ensure};
+
 use crate::cluster::sudo_user::SudoUser;
 use crate::cluster::teardown::{RemoveOptions, remove, remove_directory, take_down};
 use crate::cluster::topology::Topology;
@@ -36,6 +38,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     let Some(topology) = crate::cluster::load(&data_dir)? else {
         if args.images {
             crate::data_dir::mount_images(&data_dir.join("images"))?;
+            ensure_is_image_store(&data_dir.join("images"))?;
             remove_directory(&data_dir.join("images"))?;
             if crate::rootless::is_inside() {
                 // A killed build leaves files behind that the user cannot delete.
@@ -83,6 +86,26 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         removal_summary(&topology, args.images, kept_volume_count)
     );
     print_aside(&data_dir);
+    Ok(())
+}
+
+/// Fails for a directory with the user's own files, which a wrong `--data-dir` may contain under the name `images`.
+fn ensure_is_image_store(directory: &Path) -> anyhow::Result<()> {
+    let entries = match std::fs::read_dir(directory) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.with_context(|| format!("cannot read {}", directory.display()))?,
+    };
+
+    let is_empty = entries.flatten().all(|entry| entry.file_name() == "lost+found");
+    // An interrupted removal leaves only some of these.
+    let has_store_entry = ["layers/empty", "chains", "ingest", "referrers"]
+        .iter()
+        .any(|name| directory.join(name).is_dir());
+    ensure!(
+        is_empty || has_store_entry,
+        "{} is not an image store, so nothing was removed: check --data-dir",
+        directory.display()
+    );
     Ok(())
 }
 

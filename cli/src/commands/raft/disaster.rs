@@ -86,6 +86,11 @@ fn target<'a>(given: Option<&'a Path>, default: &'a Path) -> anyhow::Result<(&'a
 /// # Errors
 /// Fails if the backup is unusable, the local cluster is running, or the directory already contains a master.
 pub fn restore(args: &RestoreArgs, default_dir: &Path) -> anyhow::Result<()> {
+    // clap's own check would also refuse a token that is only in the environment.
+    if args.new_identity && args.token != std::env::var("TRIERARCH_TOKEN").ok() {
+        bail!("--new-identity discards the keys that --token would restore: pass only one of them");
+    }
+
     let (data_dir, cluster) = target(args.data_dir.as_deref(), default_dir)?;
     let own_token_file = cluster.as_ref().map(|_| data_dir.join("token"));
     let token = match args.new_identity {

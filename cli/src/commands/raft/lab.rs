@@ -64,14 +64,14 @@ pub struct RunArgs {
     #[arg(long)]
     pub json: Option<PathBuf>,
     /// Name of the experiment's cluster: 1 to 6 lower case letters and digits
-    #[arg(long, default_value = "lab")]
+    #[arg(long, default_value = "lab", conflicts_with = "simulate")]
     pub name: String,
     /// Data directory of the experiment's temporary cluster [default: /var/lib/trierarch-lab, or
     /// ~/.local/share/trierarch-lab for users other than root]
-    #[arg(long = "lab-dir")]
+    #[arg(long = "lab-dir", conflicts_with = "simulate")]
     pub lab_dir: Option<PathBuf>,
     /// Network of the experiment's masters, a /24
-    #[arg(long, default_value_t = Ipv4Addr::new(10, 151, 0, 0))]
+    #[arg(long, default_value_t = Ipv4Addr::new(10, 151, 0, 0), conflicts_with = "simulate")]
     pub network: Ipv4Addr,
 }
 

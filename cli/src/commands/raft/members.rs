@@ -119,15 +119,14 @@ pub async fn replace(cluster: &ClusterMasters, name: &str, timeout_seconds: u64)
     if others == 0 {
         bail!("{name} is the only master: there would be no cluster left to rejoin; see trierarch raft restore");
     }
-    let removed_id = match cluster.member_id(name).await {
+    let removed_id = match cluster.member_id_in(&cluster.group_status().await?, name) {
         Ok(id) => {
             cluster.post(&format!("/raft/v1/remove?id={id}")).await?;
             println!("Member {id} was removed.");
             id
         }
         Err(error) => {
-            // If a master is reachable, an earlier attempt has already removed the member.
-            cluster.group_status().await?;
+            // An earlier attempt has already removed the member.
             tracing::debug!(%error, "Nothing to remove");
             0
         }
