@@ -19,6 +19,7 @@ use trierarch_allocator as _;
 mod cluster;
 mod commands;
 mod data_dir;
+mod empty_values;
 mod help;
 mod invocation;
 mod lab;
@@ -317,6 +318,7 @@ fn parse() -> Result<(Cli, Option<rootless::Needs>), clap::Error> {
         let command = std::env::args_os().nth(1).unwrap_or_default();
         let mut program = rootless::set_default(help::grouped(Cli::command()), &command);
         let mut matches = machine::config_file::matches(&mut program, std::env::args_os().collect())?;
+        empty_values::refuse(&program, &matches)?;
         let needs = rootless::Needs::of(&matches);
         let cli = Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut program));
         cli.map(|cli| (cli, needs))

@@ -8,9 +8,13 @@ pub type Filter = (String, String);
 /// Parses a filter whose key must be one of `keys`.
 ///
 /// # Errors
-/// Returns a message for the user if `=` is missing or the key is unknown.
+/// Returns a message for the user if `=` is missing, the key is unknown, or the value is empty or invalid.
 pub fn parse(text: &str, keys: &[&str]) -> Result<Filter, String> {
     match text.split_once('=') {
+        Some((key, value)) if value.is_empty() || value.starts_with('=') => Err(format!("the {key} is empty")),
+        Some(("dangling", value)) if !["true", "false", "1", "0"].contains(&value) => {
+            Err("expected dangling=true or dangling=false".to_owned())
+        }
         Some((key, value)) if keys.contains(&key) => Ok((key.to_owned(), value.to_owned())),
         _ => Err(format!(
             "{text:?}: expected KEY=VALUE, where KEY is one of {}",

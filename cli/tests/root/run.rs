@@ -677,6 +677,75 @@ fn cp_works_on_running_and_stopped_containers_and_symlinks_cannot_escape() {
 }
 
 #[test]
+fn output_reaches_a_slow_reader_or_the_command_fails() {
+    let fixture = Fixture::new();
+    // This is more than the log's files hold.
+    let line = "run --rm --network none box:1 dd if=/dev/zero bs=1M count=200 status=none";
+    let mut child = fixture
+        .command(&[])
+        .args(line.split(' '))
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut output = child.stdout.take().unwrap();
+    output.read_exact(&mut [0]).unwrap();
+    std::thread::park_timeout(Duration::from_secs(3));
+    assert_eq!(1 + std::io::copy(&mut output, &mut std::io::sink()).unwrap(), 200 << 20);
+    assert!(child.wait().unwrap().success());
+
+    fixture.run_line("run -d --network none --name box -u 5 -w /bin box:1 sleep 999");
+    let full_disk = std::fs::File::options().write(true).open("/dev/full").unwrap();
+    let failed = fixture
+        .command(&["exec", "box", "echo"])
+        .stdout(full_disk)
+        .output()
+        .unwrap();
+    assert!(!failed.status.success());
+    assert_eq!(fixture.sh("exec --user= --workdir= box", "id -u; pwd"), "5\n/bin\n");
+}
+
+#[test]
+fn an_empty_value_or_an_unreadable_record_removes_nothing() {
+    let fixture = Fixture::new();
+    fixture.run_line("run --network none --name db -v rows:/data box:1 touch /data/row");
+    let state = || ["ps -aq", "volume ls -q", "images -q"].map(|line| fixture.run_line(line));
+    let before = state();
+    for line in [
+        "rm -fv ",
+        "stop ",
+        "rmi -f ",
+        "volume rm -f ",
+        "image prune -af --filter label!=",
+    ] {
+        fixture.assert_fails(line, 2, "is empty");
+    }
+    fixture.assert_fails("rmi -f sha256:", 1, "sha256:");
+
+    let damage = |container: &str| {
+        let record = fixture
+            .path("data/local/data")
+            .join(fixture.field(container, ".Id"))
+            .join("container.json");
+        let content = std::fs::read(&record).unwrap();
+        std::fs::write(&record, "{").unwrap();
+        (record, content)
+    };
+    let (record, content) = damage("db");
+    fixture.assert_fails("volume prune -af", 1, "cannot tell whether volume rows is in use");
+    fixture.assert_fails("volume rm -f rows", 1, "cannot tell whether volume rows is in use");
+    assert_eq!(fixture.run_line("volume ls -q -f dangling=true"), "");
+    fixture.run_line("image prune -af");
+    std::fs::write(record, content).unwrap();
+    assert_eq!(state(), before);
+
+    fixture.run_line("rm db");
+    fixture.run_line("run -d --network none --name live -v rows:/data box:1 sleep 999");
+    damage("live");
+    fixture.run_line("volume prune -af");
+    assert_eq!(fixture.run_line("exec live ls /data"), "row\n");
+}
+
+#[test]
 fn options_reach_the_container() {
     let fixture = Fixture::new();
     let file: Vec<u8> = "\u{feff}# note\r\nA=1 2\r\nB=file\r\n"

@@ -38,8 +38,10 @@ pub struct Args {
     #[arg(short, long, hide = true)]
     pub quiet: bool,
     /// Source: PATH, CONTAINER:PATH, or - for a tar archive on standard input
+    #[arg(value_parser = parse_end)]
     pub source: String,
     /// Destination: PATH, CONTAINER:PATH, or - for a tar archive on standard output
+    #[arg(value_parser = parse_end)]
     pub target: String,
 }
 
@@ -163,6 +165,13 @@ fn pack(directory: &Path) -> io::Result<()> {
     archive.follow_symlinks(false);
     archive.append_dir_all("", directory)?;
     io::Write::flush(&mut archive.into_inner()?)
+}
+
+fn parse_end(text: &str) -> Result<String, String> {
+    match split(text) {
+        (Some(container), "") => Err(format!("the path is empty: write {container}:/ for the root directory")),
+        _ => Ok(text.to_owned()),
+    }
 }
 
 /// Splits `CONTAINER:FAULTS_PATH` into its parts. An argument that starts like a path is a host path, even if it

@@ -200,7 +200,7 @@ fn create_request(args: Args, env: Vec<String>, image: &Image) -> CreateRequest 
             entrypoint: args.entrypoint,
             command: args.command,
             env,
-            workdir: args.workdir,
+            workdir: args.workdir.filter(|directory| !directory.is_empty()),
             tty: args.tty,
             interactive: args.interactive,
             init: args.init,
@@ -212,7 +212,7 @@ fn create_request(args: Args, env: Vec<String>, image: &Image) -> CreateRequest 
             cpu_millis: args.cpus,
             pids: args.pids_limit,
         },
-        user: args.user,
+        user: args.user.filter(|user| !user.is_empty()),
         mounts: [args.volume, args.mount, args.tmpfs].concat(),
         record: Record {
             image: args.image,
@@ -330,12 +330,12 @@ pub fn run_exec(args: &ExecArgs) -> anyhow::Result<()> {
     let spec = trierarch_runtime::ExecSpec {
         args: args.command.clone(),
         env: env_file::load(&args.env_file, &args.env)?,
-        cwd: args.workdir.clone(),
+        cwd: args.workdir.clone().filter(|directory| !directory.is_empty()),
         tty: args.tty,
         stdin: args.interactive,
         ..trierarch_runtime::ExecSpec::default()
     };
-    match engine.exec(&container, spec, args.user.as_deref()) {
+    match engine.exec(&container, spec, args.user.as_deref().filter(|user| !user.is_empty())) {
         Ok(code) => Exit::propagate(code),
         Err(error) => {
             let start = error

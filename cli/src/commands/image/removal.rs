@@ -79,6 +79,12 @@ impl Filter {
                     .map(Self::Until)
                     .with_context(|| format!("{time:?} is neither a time nor a duration"))
             }
+            Some(("label" | "label!", label)) if label.is_empty() || label.starts_with('=') => {
+                bail!("the label's key is empty")
+            }
+            Some(("label!", label)) if matches!(label.split_once('='), Some((_, ""))) => {
+                bail!("the label's value is empty")
+            }
             Some((name @ ("label" | "label!"), label)) => Ok(Self::Label(label.to_owned(), name == "label")),
             _ => bail!("expected until=TIME, label=KEY[=VALUE] or label!=KEY[=VALUE]"),
         }
@@ -88,7 +94,7 @@ impl Filter {
         match self {
             Self::Until(until) => created
                 .and_then(|time| time.parse::<Timestamp>().ok())
-                .is_none_or(|created| created < *until),
+                .is_some_and(|created| created < *until),
             Self::Label(label, wanted) => {
                 let has = match label.split_once('=') {
                     Some((key, value)) => label_of(key).is_some_and(|found| found == value),
@@ -236,5 +242,13 @@ mod tests {
             );
         }
         assert!(Filter::parse_at("until=soon", now).is_err() && Filter::parse_at("colour=red", now).is_err());
+    }
+
+    #[test]
+    fn an_image_is_not_old_if_its_age_is_unknown_or_the_clock_has_gone_back() {
+        let filter = Filter::parse_at("until=24h", "2020-01-01T00:00:00Z".parse().unwrap()).unwrap();
+        for created in [None, Some("unreadable"), Some("2026-01-30T00:00:00Z")] {
+            assert!(!filter.matches(created, |_| None), "{created:?}");
+        }
     }
 }
