@@ -7,6 +7,7 @@
 //! - [`ExpiringCache`] is a bounded cache whose entries expire.
 //! - [`go_regex`] translates regular expressions from Go's syntax.
 //! - [`ip`] describes the IP address families.
+//! - `stored` reads files and directories without taking a failure for their absence.
 //! - [`text`] decodes text files.
 //!
 //! Most other crates are compiled after this one, so it must stay small and must not gain dependencies. It has no
@@ -19,6 +20,8 @@ pub mod duration;
 mod expiring_cache;
 pub mod go_regex;
 pub mod ip;
+#[doc(hidden)]
+pub mod stored;
 pub mod text;
 
 pub use expiring_cache::ExpiringCache;
