@@ -11,7 +11,7 @@ use tokio::sync::{Notify, oneshot, watch};
 use crate::command::NodeId;
 use crate::config::StoreConfig;
 use crate::core::Core;
-use crate::damage::corruption_message;
+use crate::damage::{corruption_message, load_failure};
 use crate::disk_reserve::Reserve;
 use crate::election::idle_heartbeat::Activity;
 use crate::election::log_trust::VotingRight;
@@ -199,7 +199,7 @@ fn load_state(
         let state = StateDb::open_current_on(environment, state_dir, None)?;
         let damaged = |error: std::io::Error| OpenError {
             path: state_dir.to_owned(),
-            reason: corruption_message(&error.to_string()),
+            reason: load_failure(&error),
         };
         let loaded = state.load().map_err(damaged)?;
         state.set_close_signal(state_open.lock().take());

@@ -64,6 +64,24 @@ pub struct Status {
     pub abstains: Option<String>,
 }
 
+impl Status {
+    /// Returns whether a peer refuses this member because it was removed. A removed member may never receive the change
+    /// of membership. This method is internal to Trierarch.
+    #[doc(hidden)]
+    pub fn is_refused_as_removed(&self) -> bool {
+        self.refused
+            .values()
+            .any(|refusal| crate::network::removal::is_removal_of(refusal, self.node_id))
+    }
+
+    /// Returns whether this member's latest membership leaves it out. That is also true of a new member that has not
+    /// caught up yet. This method is internal to Trierarch.
+    #[doc(hidden)]
+    pub fn is_outside_membership(&self) -> bool {
+        !self.members.is_empty() && self.members.iter().all(|member| member.id != self.node_id)
+    }
+}
+
 /// Returns the name of the member's Raft role.
 pub(crate) fn role(metrics: &Metrics) -> &'static str {
     match (&metrics.running_state, metrics.state) {

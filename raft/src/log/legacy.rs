@@ -10,7 +10,7 @@ use super::frame::Frame;
 use super::journal::Journal;
 use super::sync::Files;
 use crate::columns::LogColumn;
-use crate::damage::{corruption_message, open_failure};
+use crate::damage::{load_failure, open_failure};
 use crate::keys;
 use crate::records::{self, EntryRecord, LogIdRecord, LogOwner};
 
@@ -36,7 +36,7 @@ pub(super) fn open(path: &Path, preallocates: bool) -> Result<Files, String> {
     let families = std::iter::once(LogColumn::Meta.name()).chain(is_legacy.then_some(ENTRIES));
     let families = families.map(|name| rocksdb::ColumnFamilyDescriptor::new(name, family_options()));
     let db = DB::open_cf_descriptors(&options, path, families).map_err(|error| open_failure(&error))?;
-    open_journal(db, &path.join(JOURNAL), preallocates).map_err(|error| corruption_message(&error.to_string()))
+    open_journal(db, &path.join(JOURNAL), preallocates).map_err(|error| load_failure(&error))
 }
 
 fn family_options() -> rocksdb::Options {

@@ -20,7 +20,7 @@ use rocksdb::{ColumnFamily, DB};
 use tokio::sync::Notify;
 
 use crate::command::{Command, Durability};
-use crate::damage::{corruption_message, open_failure};
+use crate::damage::{load_failure, open_failure};
 use crate::events::Event;
 use crate::keys;
 #[cfg(feature = "planted")]
@@ -107,8 +107,8 @@ impl LogStore {
         let files = legacy::open(path, environment.simulation().is_none()).map_err(failed)?;
         files.journal.use_reserve(Arc::clone(environment.reserve()));
         let files = Arc::new(files);
-        bootstrap::finish(&files).map_err(|error| failed(corruption_message(&error.to_string())))?;
-        let tail = load_tail(&files).map_err(|error| failed(corruption_message(&error.to_string())))?;
+        bootstrap::finish(&files).map_err(|error| failed(load_failure(&error)))?;
+        let tail = load_tail(&files).map_err(|error| failed(load_failure(&error)))?;
         let syncs = Arc::default();
         let syncer = Syncer::start(&files, path, environment, &syncs)
             .map_err(|error| failed(format!("cannot start the log sync thread: {error}")))?;
@@ -140,10 +140,7 @@ impl LogStore {
         };
         let inner = &self.inner;
         inner.own_id.store(owner.node_id, Ordering::Relaxed);
-        let Some(stored_owner) = self
-            .owner()
-            .map_err(|error| failed(corruption_message(&error.to_string())))?
-        else {
+        let Some(stored_owner) = self.owner().map_err(|error| failed(load_failure(&error)))? else {
             inner
                 .put_meta(keys::LOG_OWNER, &records::encode_layout(owner))
                 .map_err(|error| failed(error.to_string()))?;

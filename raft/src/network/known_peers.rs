@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use super::removal::removed_member_message;
 use crate::command::NodeId;
 use crate::format::Formats;
 use crate::log::LogHandle;
@@ -103,11 +104,4 @@ impl KnownPeers {
     pub(crate) fn refusals(&self) -> BTreeMap<NodeId, String> {
         self.refusals.lock().clone()
     }
-}
-
-/// Returns the error message for a removed member.
-pub(crate) fn removed_member_message(id: NodeId) -> String {
-    format!(
-        "member {id} was removed from this cluster, and ids are never reused: join it again with an empty data directory"
-    )
 }

@@ -9,6 +9,7 @@ pub(crate) mod link;
 pub(crate) mod messages;
 pub(crate) mod outgoing;
 pub(crate) mod pace;
+pub(crate) mod removal;
 pub(crate) mod server;
 mod snapshot_install;
 pub(crate) mod votes;

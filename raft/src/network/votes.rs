@@ -2,8 +2,8 @@
 
 use openraft::raft::VoteRequest;
 
-use super::known_peers::removed_member_message;
 use super::messages::Response;
+use super::removal::removed_member_message;
 use crate::core::Core;
 use crate::election::vote_refusal;
 use crate::events::Event;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::{fs, io};
 
 use crate::command::{Command, NodeId, Revision};
-use crate::damage::corruption_message;
+use crate::damage::load_failure;
 pub use crate::deprecated::recover::*;
 use crate::log::LogStore;
 use crate::records::{self, EntryRecord, LogIdRecord, LogOwner, MembershipRecord, PayloadRecord};
@@ -97,7 +97,7 @@ fn open(store_dir: &Path) -> Result<Opened, OpenError> {
         path: store_dir.to_owned(),
         reason,
     };
-    let unreadable = |error: io::Error| failed(corruption_message(&error.to_string()));
+    let unreadable = |error: io::Error| failed(load_failure(&error));
     let no_member = || failed("it does not contain a cluster member".to_owned());
     let log_dir = store_dir.join("log");
     if !fs::exists(&log_dir).map_err(|error| failed(error.to_string()))? {

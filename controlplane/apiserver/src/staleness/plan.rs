@@ -51,11 +51,11 @@ pub(super) fn pause_between_groups(connections: usize) -> Duration {
 
 /// Explains why a master with this status cannot confirm reads, and what to do.
 pub(super) fn reason(status: &Status) -> String {
-    let is_member = status.members.iter().any(|member| member.id == status.node_id);
-    // A removed member may never receive the change of membership, but its peers say so when they refuse it.
-    let removal = format!("member {} was removed", status.node_id);
-    if (!is_member && !status.members.is_empty()) || status.refused.values().any(|why| why.starts_with(&removal)) {
-        format!("{removal} from this cluster: stop this master")
+    if status.is_outside_membership() || status.is_refused_as_removed() {
+        format!(
+            "member {} was removed from this cluster: stop this master",
+            status.node_id
+        )
     } else if let (Some(refusal), Some(_)) = (status.refused.values().next(), &status.no_quorum) {
         refusal.clone()
     } else if let Some(missing) = &status.no_quorum {
@@ -117,7 +117,7 @@ mod tests {
             "another log",
         );
         check(
-            json!({"refused": {"2": "member 1 was removed from"}}),
+            json!({"refused": {"2": "other words [MemberRemoved:1]"}}),
             "member 1 was removed",
         );
         check(json!({"no_quorum": "1 of 2"}), "no quorum: 1 of 2");

@@ -15,7 +15,7 @@ use rocksdb::{ColumnFamily, DB, WriteBatch, WriteOptions};
 
 use crate::columns::StateColumn;
 use crate::command::Revision;
-use crate::damage::{corruption_message, open_failure};
+use crate::damage::{check_generation, corruption_message, load_failure, open_failure};
 use crate::records::{self, StateMeta};
 use crate::runtime::drop_signal::DropSignal;
 use crate::runtime::environment::Environment;
@@ -124,6 +124,7 @@ impl StateDb {
                 "{CURRENT} names {name:?}"
             )))));
         }
+        check_generation(state_dir, &name).map_err(failed)?;
         let db = Self::open(environment, &state_dir.join(&name), closed)?;
         // Remove unreferenced generations and partly received snapshots.
         for entry in fs::read_dir(state_dir).map_err(failed)? {
@@ -178,7 +179,7 @@ impl StateDb {
             .migrate_format_1()
             .and_then(|()| opened.backfill_heads())
             .and_then(|()| opened.meta());
-        let meta = ready.map_err(|error| failed(corruption_message(&error.to_string())))?;
+        let meta = ready.map_err(|error| failed(load_failure(&error)))?;
         opened.written_revision = AtomicU64::new(meta.revision);
         Ok(opened)
     }

@@ -182,13 +182,7 @@ async fn a_removed_member_cannot_rejoin_with_the_same_id() {
         "{refused:?}"
     );
     until("the removed member reports why it is refused", || {
-        cluster
-            .store(removed_id)
-            .status()
-            .refused
-            .values()
-            .find(|reason| reason.contains("was removed"))
-            .cloned()
+        cluster.store(removed_id).status().is_refused_as_removed().then_some(())
     })
     .await;
     assert_eq!(cluster.store(leader).status().term, term);

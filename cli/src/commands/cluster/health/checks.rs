@@ -5,9 +5,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use jiff::Timestamp;
+use serde::Deserialize as _;
 use serde_json::Value;
 use trierarch_api::node_problems;
 use trierarch_client::Error;
+use trierarch_raft::Status;
 
 use super::advice;
 
@@ -181,12 +183,14 @@ pub fn master(status: &Value, readiness: &Readiness, does_any_serve: bool) -> Ou
         .as_object()
         .and_then(|peers| peers.values().next())
         .unwrap_or(&Value::Null);
-    // A removed master learns of its removal when the others refuse it.
-    let own_removal = format!("member {} was removed", status["node_id"]);
-    let removal = unready.as_deref().filter(|why| why.contains("removed"));
-    if let Some(problem) = removal.or(refused.as_str().filter(|why| why.contains(&own_removal))) {
+    if let Ok(member) = Status::deserialize(status)
+        && (member.is_refused_as_removed() || (unready.is_some() && member.is_outside_membership()))
+    {
         return Outcome::failure(
-            problem,
+            format!(
+                "it cannot serve: member {} was removed from this cluster",
+                member.node_id
+            ),
             "stop this master; on a machine of its own, run trierarch leave --force",
         );
     }
@@ -378,7 +382,6 @@ mod tests {
         };
         let cut_off = || json!({"no_quorum": "1 of 3"});
         assert!(check(json!({}), "it lags", true).starts_with("FAILED   x: it cannot serve: it lags"));
-        assert!(check(cut_off(), "this member was removed", true).contains("trierarch leave"));
         assert!(check(cut_off(), "no quorum", false).contains("raft recover"));
         assert!(!check(cut_off(), "no quorum", true).contains("raft recover"));
     }
@@ -428,5 +431,29 @@ mod tests {
                 "FAILED   x: Ready"
             ]
         );
+    }
+
+    #[test]
+    fn only_a_master_that_was_itself_removed_is_advised_to_leave() {
+        let advises_to_leave = |member: u64, refusal: &str| {
+            let status = json!({
+                    "node_id": 1, "role": "follower", "term": 2, "last_log": 9, "committed": 9, "applied": 9, "purged": 0,
+                    "revision": 9, "matched": {}, "log_syncs": 0, "refused": {"2": refusal},
+                    "members": [{"id": member, "peer_address": "", "api_address": "", "role": "Voter"}],
+            });
+            let readiness = Readiness {
+                problem: Some(refusal.to_owned()),
+                skew_seconds: None,
+            };
+            master(&status, &readiness, false)
+                .for_subject("x")
+                .to_string()
+                .contains("leave --force")
+        };
+
+        assert!(advises_to_leave(1, "other words [MemberRemoved:1]"));
+        assert!(advises_to_leave(2, "other words"));
+        assert!(!advises_to_leave(1, "member 2 was removed [MemberRemoved:2]"));
+        assert!(!advises_to_leave(1, "the key was removed from the KMS"));
     }
 }
