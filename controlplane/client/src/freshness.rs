@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::watch;
 use tokio::time::Instant;
+use trierarch_api::Reason;
 
 /// The problems of all reflectors of a client. It is empty while they are all current.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -26,6 +27,9 @@ pub struct Stale {
     pub since: Instant,
     /// The most recent failure.
     pub error: String,
+    /// The reason of that failure, if a server rejected the request. This field is internal to Trierarch.
+    #[doc(hidden)]
+    pub reason: Option<Reason>,
     reflector: u64,
 }
 
@@ -74,15 +78,19 @@ pub(crate) struct Tracked {
 
 impl Tracked {
     /// Records that a list or a watch has failed.
-    pub(crate) fn failed(&self, error: String) {
+    pub(crate) fn failed(&self, error: String, reason: Option<Reason>) {
         self.report.send_if_modified(|report| {
             match report.stale.iter_mut().find(|stale| stale.reflector == self.id) {
-                Some(known) if known.error == error => return false,
-                Some(known) => known.error = error,
+                Some(known) if known.error == error && known.reason == reason => return false,
+                Some(known) => {
+                    known.error = error;
+                    known.reason = reason;
+                }
                 None => report.stale.push(Stale {
                     path: self.path.clone(),
                     since: Instant::now(),
                     error,
+                    reason,
                     reflector: self.id,
                 }),
             }
@@ -143,9 +151,9 @@ mod tests {
         let freshness = Freshness::default();
         let report = freshness.subscribe();
         let (first, second) = (freshness.track("/pods"), freshness.track("/pods"));
-        first.failed("refused".to_owned());
+        first.failed("refused".to_owned(), None);
         let since = report.borrow().stale[0].since;
-        first.failed("timeout".to_owned());
+        first.failed("timeout".to_owned(), None);
         second.caught_up();
         let stale = report.borrow().stale.clone();
         assert_eq!((stale.len(), stale[0].since, &*stale[0].error), (1, since, "timeout"));

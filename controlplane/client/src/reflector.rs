@@ -212,7 +212,7 @@ async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
                  resume_version: resume,
              }| {
                 tracing::debug!(path, %error, "List or watch failed");
-                tracked.failed(error.to_string());
+                tracked.failed(error.to_string(), error.reason());
                 if error.reason() == Some(Reason::TooManyRequests) {
                     backoff = MAX_BACKOFF;
                 }

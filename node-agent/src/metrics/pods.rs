@@ -5,16 +5,8 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::PodSpec;
 use trierarch_metrics::{Counter, Histogram, LATENCY_SECONDS, Scrape};
 
+use crate::pod::eviction_signal::Signal;
 use crate::pod::observed::{EffectKey, Finished, PodFailure};
-
-/// The eviction signals, by the start of the message in the evicted pod's status. The first match applies.
-const SIGNALS: [(&str, &str); 5] = [
-    ("The node was low on resource: memory", "memory.available"),
-    ("The node was low on ", "nodefs.available"),
-    ("Usage of EmptyDir volume ", "emptydirfs.limit"),
-    ("Pod ephemeral local storage ", "ephemeralpodfs.limit"),
-    ("Container ", "ephemeralcontainerfs.limit"),
-];
 
 static STARTS: Histogram = Histogram::new(
     "kubelet_pod_start_duration_seconds",
@@ -86,14 +78,14 @@ pub(crate) fn container_exited(spec: &PodSpec, name: &str, exit: &Finished) {
 }
 
 pub(crate) fn evicted(failure: &PodFailure) {
-    if let Some((_, signal)) = SIGNALS.iter().find(|(start, _)| failure.message.starts_with(start)) {
-        EVICTIONS.add(&[signal], 1);
+    if let Some(signal) = Signal::of(&failure.message) {
+        EVICTIONS.add(&[signal.label()], 1);
     }
 }
 
 pub(crate) fn collect(scrape: &mut Scrape) {
-    for (_, signal) in SIGNALS {
-        EVICTIONS.add(&[signal], 0);
+    for signal in Signal::ALL {
+        EVICTIONS.add(&[signal.label()], 0);
     }
     for counter in [&USER_NAMESPACED_STARTS, &USER_NAMESPACED_FAILURES] {
         counter.add(&[], 0);

@@ -91,7 +91,26 @@ pub struct Report {
     pub stopping: Vec<String>,
     /// The error message, if the command failed.
     pub error: Option<String>,
+    /// Whether the supervisor could not decode the command. Supervisors up to release 1.0 do not send this field.
+    pub is_unknown_command: Option<bool>,
 }
+
+impl Report {
+    fn into_result(self) -> anyhow::Result<Self> {
+        let Some(message) = self.error else { return Ok(self) };
+
+        let has_released_prefix = || message.starts_with("invalid command: ");
+        if self.is_unknown_command.unwrap_or_else(has_released_prefix) {
+            bail!(UnknownCommand(message));
+        }
+        bail!(message)
+    }
+}
+
+/// The supervisor does not know a command, because it belongs to an earlier release.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct UnknownCommand(String);
 
 /// Returns the path of the supervisor's control socket.
 pub fn socket(topology: &Topology) -> PathBuf {
@@ -127,10 +146,7 @@ pub async fn send_command(topology: &Topology, command: &SupervisorCommand) -> a
     let mut line = String::new();
     BufReader::new(&mut stream).read_line(&mut line).await?;
     let report: Report = serde_json::from_str(&line).context("the supervisor exited before it responded")?;
-    match report.error {
-        Some(message) => bail!(message),
-        None => Ok(report),
-    }
+    report.into_result()
 }
 
 enum Event {
@@ -548,6 +564,7 @@ impl Supervisor {
             damaged,
             stopping,
             error: outcome.err().map(|error| format!("{error:#}")),
+            is_unknown_command: Some(false),
         }
     }
 
@@ -727,6 +744,7 @@ async fn handle_connection(stream: UnixStream, events: mpsc::Sender<Event>) {
         }
         Err(error) => Report {
             error: Some(format!("invalid command: {error}")),
+            is_unknown_command: Some(true),
             ..Report::default()
         },
     };
@@ -803,5 +821,19 @@ mod tests {
             .collect();
         assert_eq!(pauses, [300, 600, 1200, 2400, 4800, 5000]);
         assert_eq!(restart_delay(u32::MAX), RESTART_DELAY_MAX);
+    }
+
+    #[test]
+    fn an_unknown_command_is_recognised_by_its_field_or_as_the_message_of_release_1_0() {
+        let is_unknown = |fields: &str| {
+            let report: Report = serde_json::from_str(&format!(r#"{{"parts": {{}}, {fields}}}"#)).unwrap();
+            report.into_result().unwrap_err().is::<UnknownCommand>()
+        };
+
+        assert!(is_unknown(r#""error": "other words", "is_unknown_command": true"#));
+        assert!(is_unknown(r#""error": "invalid command: x""#));
+        assert!(!is_unknown(
+            r#""error": "invalid command: x", "is_unknown_command": false"#
+        ));
     }
 }

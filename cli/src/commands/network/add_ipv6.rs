@@ -70,7 +70,7 @@ async fn add_local_addresses(topology: &Topology, network: &ClusterNetwork) -> a
     topology.check_settings(network).map_err(|problem| anyhow!(problem))?;
     crate::cluster::check::check_ipv6(topology, network)?;
     match supervisor::send_command(topology, &SupervisorCommand::AddIpv6Addresses).await {
-        Err(error) if error.to_string().starts_with("invalid command") => {
+        Err(error) if error.is::<supervisor::UnknownCommand>() => {
             bail!("the cluster was started by an earlier release: run trierarch stop and trierarch up first")
         }
         outcome => outcome.map(drop),

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
 use crate::json::{items, str_field};
+use crate::status::Cause;
 use crate::{ApiError, Reason};
 
 /// The namespace of all records.
@@ -26,7 +27,11 @@ pub const ADMINISTRATOR: &str = "kubernetes-admin";
 /// the start of the certificate's validity, in Unix seconds. The review is denied if that certificate is revoked.
 pub const NOT_BEFORE_KEY: &str = "trierarch.io/certificate-not-before";
 /// The reason in the status of a review that is denied because the certificate is revoked.
+///
+/// Agents compare the reason of an access review with this value, so it is part of the protocol and must not change.
 pub const REVOKED_REASON: &str = "the client certificate has been revoked";
+/// The machine-readable cause in [`revoked_error`].
+const REVOKED_CAUSE: &str = "CertificateRevoked";
 /// Certificates are valid from this long before they were issued, to allow for clock skew between hosts.
 pub const BACKDATE: SignedDuration = SignedDuration::from_mins(5);
 const NODE_PREFIX: &str = "system:node:";
@@ -77,12 +82,23 @@ pub fn revokes(revoked_at: Timestamp, not_before: Timestamp) -> bool {
 
 /// Returns the error with which a master refuses a revoked node. Any other invalid certificate gets a plain 401.
 pub fn revoked_error() -> ApiError {
-    ApiError::new(Reason::Unauthorized, format!("Unauthorized: {REVOKED_REASON}"))
+    let cause = Cause {
+        reason: REVOKED_CAUSE.to_owned(),
+        message: REVOKED_REASON.to_owned(),
+        field: String::new(),
+    };
+    ApiError {
+        causes: vec![cause],
+        ..ApiError::new(Reason::Unauthorized, format!("Unauthorized: {REVOKED_REASON}"))
+    }
 }
 
 /// Returns whether a master has responded with [`revoked_error`].
 pub fn is_revoked_error(error: &ApiError) -> bool {
-    error.reason == Reason::Unauthorized && error.message.ends_with(REVOKED_REASON)
+    let has_cause = error.causes.iter().any(|cause| cause.reason == REVOKED_CAUSE);
+    // Masters of release 1.0 send no cause.
+    let is_released_message = error.message.strip_prefix("Unauthorized: ") == Some(REVOKED_REASON);
+    error.reason == Reason::Unauthorized && (has_cause || is_released_message)
 }
 
 /// Returns whether a Node is silent and has not reported its status since it was revoked. A later report comes from a
@@ -155,5 +171,16 @@ mod tests {
         assert!(!is_revoked("n1", "Unknown", "2026-03-03T00:00:00Z"));
         assert!(!is_revoked("n1", "True", "2026-03-01T00:00:00Z"));
         assert!(!is_revoked("n2", "Unknown", "2026-03-01T00:00:00Z"));
+    }
+
+    #[test]
+    fn a_revocation_is_recognised_by_its_cause_or_as_the_message_of_release_1_0() {
+        let mut reworded = revoked_error().to_status();
+        reworded["message"] = "other words".into();
+        assert!(is_revoked_error(&ApiError::from_status(&reworded, 401)));
+
+        let released = "Unauthorized: the client certificate has been revoked";
+        assert!(is_revoked_error(&ApiError::new(Reason::Unauthorized, released)));
+        assert_eq!(revoked_error().message, released, "agents of release 1.0 rely on this");
     }
 }

@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use futures::future::{BoxFuture, join_all};
 use serde_json::json;
-use trierarch_api::{Object, Subresource};
+use trierarch_api::{Object, Reason, Subresource};
 
-use super::server::{API_SERVICES, Outline, condition, is_remote, resources};
+use super::server::{API_SERVICES, NoRoute, Outline, condition, is_remote, resources};
 use crate::apiserver::ApiServer;
 use crate::local::{Local, Patch};
+use crate::webhook::Failure;
 
 /// Probes the extension servers that are not available (every server if `all` is set) and updates the conditions that
 /// changed. The leader calls this periodically.
@@ -28,19 +29,16 @@ pub fn check<'a>(server: &'a ApiServer, local: &'a Local, all: bool) -> BoxFutur
 
 async fn check_one(server: &ApiServer, local: &Local, service: Arc<Object>) {
     let (status, reason, message) = match if is_remote(server, &service) {
-        Some(resources(server, &service).await.map_err(|why| why.to_string()))
+        Some(resources(server, &service).await)
     } else {
         None
     } {
         None => ("True", "Local", "Local APIServices are always available".to_owned()),
         Some(Ok(_)) => ("True", "Passed", "all checks passed".to_owned()),
-        Some(Err(why)) if why.starts_with("services ") => ("False", "ServiceNotFound", why),
-        Some(Err(why)) if why.starts_with("no endpoints") => ("False", "MissingEndpoints", why),
-        Some(Err(why)) => (
-            "False",
-            "FailedDiscoveryCheck",
-            format!("failing or missing response: {why}"),
-        ),
+        Some(Err(failure)) => {
+            let (reason, message) = explain(&failure);
+            ("False", reason, message)
+        }
     };
     let before = condition(&service);
     if before["status"] != status || before["reason"] != reason {
@@ -56,5 +54,37 @@ async fn check_one(server: &ApiServer, local: &Local, service: Arc<Object>) {
                 Some(Subresource::Status),
             )
             .await;
+    }
+}
+
+/// Returns the reason and the message of the condition for a failed probe.
+fn explain(failure: &Failure) -> (&'static str, String) {
+    match failure.downcast_ref::<NoRoute>() {
+        Some(NoRoute(error)) if error.reason == Reason::NotFound && error.kind == "services" => {
+            ("ServiceNotFound", error.to_string())
+        }
+        Some(NoRoute(error)) => ("MissingEndpoints", error.to_string()),
+        None => (
+            "FailedDiscoveryCheck",
+            format!("failing or missing response: {failure}"),
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_reason_follows_from_the_type_of_the_failure() {
+        use trierarch_api::{ApiError, GroupResource};
+
+        let missing = ApiError::not_found(&GroupResource::new("", "services"), "a");
+        assert_eq!(explain(&missing.to_string().into()).0, "FailedDiscoveryCheck");
+        assert_eq!(explain(&NoRoute(missing).into()).0, "ServiceNotFound");
+        assert_eq!(
+            explain(&NoRoute(ApiError::unavailable("other words")).into()).0,
+            "MissingEndpoints"
+        );
     }
 }

@@ -171,6 +171,11 @@ pub(crate) async fn get(server: &ApiServer, service: &Object, target: &str) -> R
     tokio::time::timeout(DOCUMENT_TIMEOUT, fetch).await?
 }
 
+/// The Service of an extension server does not exist, or has no usable endpoint for the port.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(super) struct NoRoute(pub(super) trierarch_api::ApiError);
+
 pub(super) async fn send(
     server: &ApiServer,
     service: &Object,
@@ -181,7 +186,7 @@ pub(super) async fn send(
     let spec = &service.value()["spec"];
     let [namespace, name] = ["namespace", "name"].map(|field| spec["service"][field].as_str().unwrap_or_default());
     let port = spec["service"]["port"].as_u64().unwrap_or(443).try_into()?;
-    let route = Route::to_service(server, namespace, name, port)?;
+    let route = Route::to_service(server, namespace, name, port).map_err(NoRoute)?;
     let base_config = if spec["insecureSkipTLSVerify"] == true {
         forward::unverified::client_config()
     } else {

@@ -204,9 +204,7 @@ async fn create(cluster: &Arc<dyn Cluster>, recorder: &Recorder, action: Action)
 }
 
 fn namespace_is_terminating(error: &ApiError) -> bool {
-    error.reason == Reason::Forbidden
-        && (error.causes.iter().any(|cause| cause.reason == "NamespaceTerminating")
-            || error.message.contains("because it is being terminated"))
+    error.reason == Reason::Forbidden && error.causes.iter().any(|cause| cause.reason == "NamespaceTerminating")
 }
 
 fn report(recorder: &Recorder, reports: Reports, error: Option<&ApiError>) {

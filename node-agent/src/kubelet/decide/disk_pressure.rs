@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use super::eviction::{PodUse, Shortage, eviction_failure, to_evict};
+use crate::pod::eviction_signal::Signal;
 use crate::pod::observed::PodFailure;
 use crate::storage::usage::Measurement;
 
@@ -41,8 +42,8 @@ pub(crate) fn writers_to_evict(disk: NodeDisk, claims: &[Claim]) -> Vec<(String,
             break;
         }
         growth -= measurement.growth_bytes();
-        let message = format!(
-            "The node was low on disk space, and PersistentVolumeClaim {:?} kept growing beyond its size: it holds {} MiB of {} MiB. \
+        let rest = format!(
+            "disk space, and PersistentVolumeClaim {:?} kept growing beyond its size: it holds {} MiB of {} MiB. \
              Remove files from the claim or raise its request. ",
             measurement.claim[1],
             measurement.used_bytes.div_ceil(1 << 20),
@@ -51,7 +52,7 @@ pub(crate) fn writers_to_evict(disk: NodeDisk, claims: &[Claim]) -> Vec<(String,
         evicted.extend(
             writers
                 .iter()
-                .map(|uid| (uid.clone(), eviction_failure(message.clone()))),
+                .map(|uid| (uid.clone(), eviction_failure(Signal::NodeDisk.message(&rest)))),
         );
     }
     evicted

@@ -8,6 +8,7 @@ use k8s_openapi::api::core::v1::Pod;
 use super::restart::is_sidecar;
 use crate::kubelet::spec::qos::{self, QosClass};
 use crate::kubelet::spec::resources;
+use crate::pod::eviction_signal::Signal;
 use crate::pod::observed::PodFailure;
 use crate::pod::quantity::{get_units, units};
 
@@ -43,17 +44,18 @@ pub fn to_evict(pods: &[PodUse<'_>], shortage: Option<Shortage>) -> Vec<(String,
     for usage in pods {
         let limit = usage.pod.spec.as_ref().and_then(resources::disk_limit);
         let message = if let Some((name, size)) = usage.over_limit.first() {
-            Some(format!(
-                "Usage of EmptyDir volume {name:?} exceeds the limit {size:?}. "
-            ))
+            Some(Signal::EmptyDir.message(&format!("{name:?} exceeds the limit {size:?}. ")))
         } else if let Some(limit) = limit.filter(|limit| usage.disk_bytes > *limit) {
-            Some(format!(
-                "Pod ephemeral local storage usage exceeds the total limit of containers {}. ",
+            Some(Signal::PodStorage.message(&format!(
+                "usage exceeds the total limit of containers {}. ",
                 binary_quantity(limit)
-            ))
+            )))
         } else {
-            container_over_limit(usage)
-                .map(|(name, limit)| format!("Container {name} exceeded its local ephemeral storage limit {limit:?}. "))
+            container_over_limit(usage).map(|(name, limit)| {
+                Signal::ContainerStorage.message(&format!(
+                    "{name} exceeded its local ephemeral storage limit {limit:?}. "
+                ))
+            })
         };
         if let Some(message) = message {
             out.push((uid(usage.pod), eviction_failure(message)));
@@ -65,14 +67,11 @@ pub fn to_evict(pods: &[PodUse<'_>], shortage: Option<Shortage>) -> Vec<(String,
             .filter(|p| !is_critical(p.pod))
             .max_by_key(|p| rank(p, shortage))
     {
-        let resource = match shortage {
-            Shortage::Memory => "memory",
-            Shortage::Disk => "ephemeral-storage",
+        let message = match shortage {
+            Shortage::Memory => Signal::NodeMemory.message(". "),
+            Shortage::Disk => Signal::NodeDisk.message("resource: ephemeral-storage. "),
         };
-        out.push((
-            uid(victim.pod),
-            eviction_failure(format!("The node was low on resource: {resource}. ")),
-        ));
+        out.push((uid(victim.pod), eviction_failure(message)));
     }
     out
 }

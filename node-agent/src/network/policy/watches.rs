@@ -13,6 +13,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::Instant;
+use trierarch_api::Reason;
 use trierarch_client::freshness::Report;
 use trierarch_client::reflector::Reflected;
 use trierarch_client::{Client, Reflector};
@@ -147,11 +148,11 @@ impl PeerWatches {
     }
 
     /// Returns whether a master refuses one of the watches. Before release 1.0, masters respond to a namespace with
-    /// Forbidden, and to a label selector with BadRequest. The report has only the messages.
+    /// Forbidden, and to a label selector with BadRequest.
     fn is_refused(&self, report: &Report) -> bool {
-        let is_refusal = |error: &str| error.contains("is forbidden") || error.contains("label selector");
+        let is_refusal = |reason| matches!(reason, Some(Reason::Forbidden | Reason::BadRequest));
         let is_narrow = |scope: &&Scope| **scope != Scope::default();
-        let mut refused = report.stale.iter().filter(|stale| is_refusal(&stale.error));
+        let mut refused = report.stale.iter().filter(|stale| is_refusal(stale.reason));
         refused.any(|stale| {
             self.pods
                 .keys()
