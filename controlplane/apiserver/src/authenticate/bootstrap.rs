@@ -82,7 +82,8 @@ fn field(secret: &Value, name: &str) -> String {
     secret["data"][name]
         .as_str()
         .and_then(|text| STANDARD.decode(text).ok())
-        .and_then(|bytes| String::from_utf8(bytes).ok())
+        // An expiry that is not text must be invalid. If it were absent, the token would never expire.
+        .map(|bytes| String::from_utf8_lossy(&bytes).into_owned())
         .unwrap_or_default()
 }
 
@@ -107,5 +108,11 @@ mod tests {
         ] {
             assert_eq!(parts(other), None, "{other}");
         }
+    }
+
+    #[test]
+    fn an_expiry_that_is_not_text_is_not_absent() {
+        let secret = serde_json::json!({"data": {"expiration": STANDARD.encode(b"\xff\xfe2")}});
+        assert!(!field(&secret, "expiration").is_empty());
     }
 }
