@@ -395,6 +395,7 @@ async fn route_non_resource(authorized: &AuthorizedRequest<'_>) -> Result<ApiRes
 /// Routes a resource request, whose path is below a group and version.
 async fn route_resource(authorized: &AuthorizedRequest<'_>) -> Result<ApiResponse, ApiError> {
     let info = authorized.info;
+    delete::check_path(authorized)?;
     let find = || {
         authorized
             .server

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 use trierarch_api::decode::SCHEME;
 use trierarch_api::{
-    ApiError, GroupResource, Kind, Object, ObjectKey, Path, Problems, Snapshot as _, custom, decode as schema_decode,
+    ApiError, GroupResource, Kind, Object, Path, Problems, Snapshot as _, custom, decode as schema_decode,
 };
 
 use crate::apiserver::ApiServer;
@@ -20,6 +20,7 @@ use crate::pipeline::review::{Review, Subject};
 use crate::pipeline::write_snapshot::current_snapshot;
 use crate::pipeline::{Ctx, admit, decode, encode, metadata, service_ip};
 use crate::storage::versions;
+use crate::storage::view::object_of;
 
 const ORPHAN: &str = "orphan";
 const FOREGROUND: &str = "foregroundDeletion";
@@ -132,6 +133,22 @@ pub enum Deleted {
     Pending(Arc<Object>),
 }
 
+/// Refuses a `DELETE` whose path has an empty segment. Routing skips such segments, so `/namespaces//secrets` from an
+/// unset variable would name the Namespace `secrets`.
+pub(crate) fn check_path(authorized: &AuthorizedRequest<'_>) -> Result<(), ApiError> {
+    let call = authorized.call;
+    if call.method == "DELETE"
+        && authorized.info.subresource != "proxy"
+        && call.path.trim_start_matches('/').contains("//")
+    {
+        return Err(ApiError::bad_request(format!(
+            "cannot delete {}: the path has an empty segment, so check its namespace and name",
+            call.path
+        )));
+    }
+    Ok(())
+}
+
 /// Handles `DELETE` of an object.
 pub(crate) async fn request(authorized: &AuthorizedRequest<'_>, kind: &Arc<Kind>) -> Result<ApiResponse, ApiError> {
     let format = authorized.choose(true)?;
@@ -206,16 +223,19 @@ pub(crate) async fn collection_request(
     let options = DeleteOptions::from_request(authorized)?;
     let mut ctx = authorized.ctx()?;
     ctx.dry_run |= options.dry_run.as_ref().is_some_and(|values| !values.is_empty());
-    let selection = list::Selection::parse(authorized.options, kind)?;
-    let snapshot = current_snapshot(authorized.server, &ctx).await?;
-    let namespace =
-        Some(authorized.info.namespace.as_str()).filter(|namespace| !namespace.is_empty() && kind.namespaced_scope());
-    let prefix = ObjectKey::prefix(&kind.storage(), namespace);
-    let mut records: Vec<_> = snapshot.view.range(&prefix, None).cloned().collect();
-    versions::records(authorized.server, kind, records.iter_mut().collect()).await?;
+
+    let writer = crate::handlers::list_writer::Writer {
+        server: Arc::clone(authorized.server),
+        kind: Arc::clone(kind),
+        format: chosen,
+        include: Include::Metadata,
+    };
+    // As in Kubernetes, `limit`, `continue` and an exact `resourceVersion` narrow the deletion too.
+    let (records, list_meta) = list::select(authorized, &writer).await?;
+
     let mut items = Vec::new();
     for record in records {
-        let Some(object) = snapshot.object(&record).filter(|object| selection.matches(object)) else {
+        let Some(object) = object_of(&authorized.server.registry, &record) else {
             continue;
         };
         match delete(authorized.server, &ctx, kind, &object.namespace, &object.name, &options).await {
@@ -225,13 +245,7 @@ pub(crate) async fn collection_request(
             Err(error) => return Err(error),
         }
     }
-    let writer = crate::handlers::list_writer::Writer {
-        server: Arc::clone(authorized.server),
-        kind: Arc::clone(kind),
-        format: chosen,
-        include: Include::Metadata,
-    };
-    let list_meta = writer.list_meta(snapshot.revision());
+
     // this already runs on the worker pool (`dispatch::weight`): acquiring the pool's budget a second time could
     // deadlock
     writer

@@ -11,7 +11,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 use trierarch_api::selector::LabelBloomFilter;
 use trierarch_api::{
     ApiError, FieldSelector, IndexTerm, Kind, LabelSelector, Object, ObjectKey, Path, Problems, Registry, Snapshot as _,
@@ -273,30 +273,13 @@ pub(crate) async fn request(authorized: &AuthorizedRequest<'_>, kind: &Arc<Kind>
         );
         return Err(crate::pipeline::invalid_options("list", &problems));
     }
-    let selection = Selection::parse(authorized.options, kind)?;
-    let limit = usize::try_from(authorized.options.integer("limit")?.unwrap_or(0).max(0)).unwrap_or(usize::MAX);
-    let storage = kind.storage();
-    let namespace =
-        Some(authorized.info.namespace.as_str()).filter(|namespace| !namespace.is_empty() && kind.namespaced_scope());
-    let prefix = ObjectKey::prefix(&storage, namespace);
-    let resource_key_prefix = ObjectKey::prefix(&storage, None);
-    let mut query = ListQuery {
-        writer: Writer {
-            server: Arc::clone(authorized.server),
-            kind: Arc::clone(kind),
-            format: chosen,
-            include,
-        },
-        source: source(authorized, &prefix, &resource_key_prefix).await?,
-        resource_prefix: resource_key_prefix,
-        prefix,
-        namespace: namespace.map(str::to_owned),
-        selection,
-        limit,
+    let writer = Writer {
+        server: Arc::clone(authorized.server),
+        kind: Arc::clone(kind),
+        format: chosen,
+        include,
     };
-    if kind.custom.is_some() {
-        Box::pin(query.convert()).await?;
-    }
+    let query = ListQuery::new(authorized, kind, writer).await?;
     let selector_bytes =
         authorized.options.text("labelSelector").len() + authorized.options.text("fieldSelector").len();
     if let Some(response) = query.try_respond(SHORT_RECORDS / (1 + selector_bytes / SHORT_SELECTOR_BYTES), SHORT_BYTES)
@@ -312,7 +295,42 @@ pub(crate) async fn request(authorized: &AuthorizedRequest<'_>, kind: &Arc<Kind>
     response.ok_or_else(|| ApiError::internal("encoding a list hit a size limit although none was set"))
 }
 
+/// Returns the records that a list with the request's options would contain, and the metadata of that list. The caller
+/// must run on the worker pool.
+pub(crate) async fn select(
+    authorized: &AuthorizedRequest<'_>,
+    writer: &Writer,
+) -> Result<(Vec<Arc<Record>>, Value), ApiError> {
+    let query = ListQuery::new(authorized, &writer.kind, writer.clone()).await?;
+    query
+        .page(usize::MAX)
+        .ok_or_else(|| ApiError::internal("scanning a list hit a size limit although none was set"))
+}
+
 impl ListQuery {
+    async fn new(authorized: &AuthorizedRequest<'_>, kind: &Kind, writer: Writer) -> Result<Self, ApiError> {
+        let selection = Selection::parse(authorized.options, kind)?;
+        let limit = usize::try_from(authorized.options.integer("limit")?.unwrap_or(0).max(0)).unwrap_or(usize::MAX);
+        let storage = kind.storage();
+        let namespace = Some(authorized.info.namespace.as_str())
+            .filter(|namespace| !namespace.is_empty() && kind.namespaced_scope());
+        let prefix = ObjectKey::prefix(&storage, namespace);
+        let resource_key_prefix = ObjectKey::prefix(&storage, None);
+        let mut query = Self {
+            writer,
+            source: source(authorized, &prefix, &resource_key_prefix).await?,
+            resource_prefix: resource_key_prefix,
+            prefix,
+            namespace: namespace.map(str::to_owned),
+            selection,
+            limit,
+        };
+        if kind.custom.is_some() {
+            Box::pin(query.convert()).await?;
+        }
+        Ok(query)
+    }
+
     /// Converts the objects that may be on the page to the requested API version.
     async fn convert(&mut self) -> Result<(), ApiError> {
         let Self {
@@ -348,6 +366,12 @@ impl ListQuery {
     /// Builds the response. Returns `None` if that requires scanning more than `records_max` records or encoding more
     /// than `bytes_max` bytes at once.
     fn try_respond(&self, records_max: usize, bytes_max: usize) -> Option<ApiResponse> {
+        let (items, list_meta) = self.page(records_max)?;
+        self.writer.try_respond(items, &list_meta, bytes_max)
+    }
+
+    /// Returns the records and the metadata of the page, unless that requires scanning more than `records_max` records.
+    fn page(&self, records_max: usize) -> Option<(Vec<Arc<Record>>, Value)> {
         let page = self.select_page(records_max)?;
         let mut list_meta = self.writer.list_meta(self.source.revision);
         if let Some(last) = page.last_key.filter(|_| page.more) {
@@ -370,7 +394,7 @@ impl ListQuery {
                 list_meta["remainingItemCount"] = json!(remaining);
             }
         }
-        self.writer.try_respond(page.items, &list_meta, bytes_max)
+        Some((page.items, list_meta))
     }
 }
 

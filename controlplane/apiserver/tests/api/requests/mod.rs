@@ -2,6 +2,7 @@
 //! with a certificate.
 
 mod auditing;
+mod deleting;
 
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
