@@ -108,12 +108,12 @@ pub(super) fn plan(object: &Object, view: &dyn Snapshot, now: Timestamp) -> Resu
     Ok(plan)
 }
 
-/// Deletes a finished Job once `ttlSecondsAfterFinished` has passed.
+/// Deletes a finished Job once `ttlSecondsAfterFinished` has passed. As in Kubernetes, a Job without a finish time stays.
 pub(super) fn expire(job: &Object, finish_time: Option<Timestamp>, now: Timestamp) -> Plan {
     let mut plan = Plan::nothing();
     if job.value()["spec"]["ttlSecondsAfterFinished"]
         .as_i64()
-        .is_some_and(|ttl| plan.has_passed(finish_time, ttl, now))
+        .is_some_and(|ttl| finish_time.is_some() && plan.has_passed(finish_time, ttl, now))
     {
         plan.actions.push(Action::delete_with_dependents(job));
     }

@@ -1,5 +1,7 @@
 //! Tests of what the controllers do differently in a large cluster.
 
+mod deletions;
+
 use std::sync::Arc;
 use std::time::Duration;
 
