@@ -12,6 +12,7 @@ use trierarch_api::cluster_network::ClusterNetwork;
 use trierarch_api::{GroupResource, ObjectKey};
 use trierarch_client::JoinToken;
 use trierarch_images::private;
+use trierarch_primitives::stored;
 use trierarch_raft::backup::{self, BackupHeader};
 use trierarch_raft::recover::{self, Survivor};
 use trierarch_raft::{Op, View, restore};
@@ -81,7 +82,7 @@ pub fn restore_with_network(
     identity: &Identity,
     progress: &mut dyn FnMut(u64, u64),
 ) -> anyhow::Result<(Restored, Option<ClusterNetwork>)> {
-    if join::membership_path(data_dir).exists() || pki::bundle_path(data_dir).exists() {
+    if stored::exists(&join::membership_path(data_dir))? || stored::exists(&pki::bundle_path(data_dir))? {
         bail!(
             "{} already contains a master's data: restore into a new directory",
             data_dir.display()

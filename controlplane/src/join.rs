@@ -18,6 +18,7 @@ use trierarch_raft::{Cause, Committed, Guard, Member, MemberRole, NodeId, Op, St
 
 pub use crate::deprecated::join::*;
 use crate::identity::{Bundle, BundleError};
+use crate::internal_record;
 use crate::{masters, network};
 
 const JOIN_PATH: &str = "/trierarch/v1/join";
@@ -352,9 +353,8 @@ async fn next_id(store: &Store, name: &str) -> Result<NodeId, ApiError> {
     loop {
         let view = store.linearizable_view(TIMEOUT).await.map_err(to_api_error)?;
         let current = view.get(LAST_ID_KEY);
-        let last: NodeId = current
-            .as_ref()
-            .and_then(|record| serde_json::from_slice(&record.value).ok())
+        let last: NodeId = internal_record::read(&view, LAST_ID_KEY)
+            .map_err(|error| ApiError::unavailable(error.to_string()))?
             .unwrap_or(1);
         let key = Bytes::from_static(LAST_ID_KEY);
         let guard = match current {
@@ -493,5 +493,25 @@ mod tests {
         let membership = Membership { id: 3, joined: true };
         save_membership(dir.path(), &membership).expect("written");
         assert_eq!(load_membership(dir.path()).expect("readable"), Some(membership));
+    }
+
+    #[tokio::test]
+    async fn an_undecodable_counter_does_not_hand_out_an_id_again() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(trierarch_raft::StoreConfig::new(1, dir.path().join("store")))
+            .await
+            .unwrap();
+        store.initialize().await.unwrap();
+        assert_eq!(next_id(&store, "m2").await.unwrap(), 2);
+
+        internal_record::put_undecodable(&store, LAST_ID_KEY).await;
+        assert!(
+            next_id(&store, "m3")
+                .await
+                .unwrap_err()
+                .message
+                .contains("newer release")
+        );
+        store.close().await;
     }
 }

@@ -21,6 +21,7 @@ pub mod envtest;
 mod extension_servers;
 mod features;
 pub mod identity;
+mod internal_record;
 pub mod join;
 pub mod leadership;
 pub mod local;

@@ -138,3 +138,48 @@ impl Controller for TokenSecrets {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn only_a_secret_whose_account_is_gone_is_deleted() {
+        use crate::encryption::tests::fixture::{Master, new_bundle};
+
+        let dir = tempfile::tempdir().unwrap();
+        let master = Master::alone(dir.path(), &new_bundle(), Default::default())
+            .await
+            .unwrap();
+        let controller = TokenSecrets {
+            server: Arc::clone(&master.server),
+            ca_pem: String::new(),
+        };
+        let cluster = trierarch_controllers::fake::FakeCluster::new();
+        let account = cluster.add(json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "a"}}));
+
+        for (name, account, uid, expected) in [
+            ("current", "a", Some(account.uid.0.as_str()), false),
+            ("waiting", "b", None, false),
+            ("unnamed", "", None, false),
+            ("outdated", "a", Some("earlier"), true),
+        ] {
+            let mut annotations = json!({"kubernetes.io/service-account.name": account});
+            if let Some(uid) = uid {
+                annotations[ACCOUNT_UID] = uid.into();
+            }
+            let secret = cluster.add(json!({
+                    "apiVersion": "v1", "kind": "Secret", "metadata": {"name": name, "annotations": annotations},
+                    "type": "kubernetes.io/service-account-token",
+            }));
+            let context = Context {
+                view: &cluster.view(),
+                now: jiff::Timestamp::MAX,
+                failure: None,
+            };
+            let plan = controller.decide(&secret.key(), &context);
+            assert_eq!(matches!(plan.actions[..], [Action::Delete { .. }]), expected, "{name}");
+        }
+        master.stop().await;
+    }
+}

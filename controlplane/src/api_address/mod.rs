@@ -15,12 +15,14 @@ use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, Sockadd
 use trierarch_apiserver::ApiServer;
 use trierarch_network::floating::{Candidate, Config, FloatingOf};
 use trierarch_primitives::ip::Family;
+use trierarch_primitives::stored;
 use trierarch_raft::{Committed, Guard, Store, View};
 
 use self::plan::{Health, Record};
 pub use self::plan::{IpSetting, Setting};
 use crate::features::NETWORK_SETTINGS;
 use crate::identity::pki::{Pki, write_private};
+use crate::internal_record;
 
 const PREFIX: &[u8] = b"~api-address/setting/";
 const KEY: &[u8] = b"~api-address/setting/current";
@@ -201,7 +203,7 @@ impl ApiAddress {
 
     async fn store_option(&self) -> anyhow::Result<()> {
         let view = self.store.linearizable_view(TIMEOUT).await?;
-        let stored = read(&view).unwrap_or_default();
+        let stored: Record = internal_record::read(&view, KEY)?.unwrap_or_default();
         let record = self.with_option(stored.clone());
         if record == stored {
             if self.option.and_then(|option| option.address) != record.address.map(|address| address.ip()) {
@@ -245,12 +247,20 @@ impl ApiAddress {
     }
 }
 
+/// Returns the stored record for a caller that does not replace it.
 fn read(view: &View) -> Option<Record> {
-    serde_json::from_slice(&view.get(KEY)?.value).ok()
+    internal_record::read(view, KEY).unwrap_or_else(|error| {
+        tracing::warn!(%error, "Could not read the API's floating address");
+        None
+    })
 }
 
+/// Returns this master's copy of the record. An unreadable copy is written again from the store.
 fn load(data_dir: &Path) -> Option<Record> {
-    serde_json::from_slice(&std::fs::read(data_dir.join(FILE)).ok()?).ok()
+    stored::read(&data_dir.join(FILE), |bytes| serde_json::from_slice(bytes)).unwrap_or_else(|error| {
+        tracing::warn!(%error, "Could not read the saved floating address of the API");
+        None
+    })
 }
 
 /// Listens on an address that the machine does not have yet.

@@ -13,6 +13,7 @@ use object_store::path::Path as Key;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _};
 use tokio::task::spawn_blocking;
 use trierarch_primitives::atomic_file::{self, Durability};
+use trierarch_primitives::stored;
 use trierarch_raft::backup::Backup;
 
 use super::plan;
@@ -72,16 +73,11 @@ impl Target {
     pub async fn list(&self) -> anyhow::Result<Vec<String>> {
         match self.clone() {
             Self::Directory(path) => {
-                spawn_blocking(move || match fs::read_dir(&path) {
-                    Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-                    entries => {
-                        let entries = entries.with_context(|| format!("cannot read {}", path.display()))?;
-                        Ok(entries
-                            .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
-                            .collect())
-                    }
-                })
-                .await?
+                let files = spawn_blocking(move || stored::entries(&path)).await??;
+                Ok(files
+                    .iter()
+                    .filter_map(|file| Some(file.file_name()?.to_str()?.to_owned()))
+                    .collect())
             }
             Self::Bucket { store, prefix } => {
                 let objects = store.list_with_delimiter(Some(&prefix)).await?.objects;
@@ -100,7 +96,19 @@ impl Target {
     /// # Errors
     /// Fails if there is no backup or it cannot be read.
     pub async fn fetch(&self, scratch: &Path) -> anyhow::Result<PathBuf> {
-        let newest = async || anyhow::Ok(plan::newest(&self.list().await?, crate::clock::now()).map(str::to_owned));
+        let newest = async || {
+            let names = self.list().await?;
+            let chosen = plan::newest(&names, crate::clock::now());
+            let skipped = plan::newest(&names, jiff::Timestamp::MAX);
+            if chosen != skipped {
+                tracing::warn!(
+                    chosen,
+                    skipped,
+                    "Skipped a backup that is dated in the future: check this machine's clock"
+                );
+            }
+            anyhow::Ok(chosen.map(str::to_owned))
+        };
         match self {
             Self::Directory(path) if path.is_dir() => Ok(path.join(
                 newest()

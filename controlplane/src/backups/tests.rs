@@ -36,6 +36,9 @@ async fn backups_run_when_due_and_prune_only_their_own_series() {
             (7, 13, vec![1, 7]),
             (900, 906, vec![7, 900]),
             (20, 26, vec![7, 20]),
+            // The clock is set back to before all backups, and then corrected.
+            (2, 8, vec![2, 20]),
+            (27, 33, vec![20, 27]),
         ] {
             assert_eq!(
                 back_up_if_due(&schedule, &store, &bundle, at(now)).await.unwrap(),
@@ -60,6 +63,27 @@ async fn backups_run_when_due_and_prune_only_their_own_series() {
             "it is of the newer cluster"
         );
     }
+
+    // A directory in the place of the next backup makes its write fail.
+    let directory = dir.path().join("backups");
+    let store_id = crate::rotation::backup(&store, &bundle)
+        .await
+        .unwrap()
+        .header()
+        .cluster_id
+        .clone();
+    std::fs::create_dir(directory.join(format!(".partial-{store_id}-1"))).unwrap();
+    let schedule = Schedule {
+        target: Target::Directory(directory.clone()),
+        every: HOUR,
+        keep: NonZeroUsize::MIN,
+    };
+    back_up_if_due(&schedule, &store, &bundle, at(40)).await.unwrap_err();
+    assert!(
+        [20, 27]
+            .iter()
+            .all(|hour| directory.join(name(&bundle, *hour)).exists())
+    );
     store.close().await;
 }
 

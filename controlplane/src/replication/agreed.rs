@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use trierarch_images::{Claim, Digest, Reference};
 use trierarch_raft::{Revision, View};
 
+use crate::internal_record::{self, Undecodable};
+
 /// The key prefix of the records. It has two segments, so that other keys do not wake a watcher.
 pub const PREFIX: &str = "~images/names/";
 /// How long a tombstone is kept. A master that is offline for longer and has missed the deletion may resurrect the
@@ -64,10 +66,14 @@ pub fn name(key: &[u8]) -> Option<Reference> {
     Reference::parse(std::str::from_utf8(key).ok()?.strip_prefix(PREFIX)?).ok()
 }
 
-/// Returns the committed entry for a name.
+/// Returns the committed entry for a name, if it has one that can be decoded.
 pub fn entry(view: &View, name: &Reference) -> Option<Entry> {
-    view.get(&key(name))
-        .and_then(|record| serde_json::from_slice(&record.value).ok())
+    read(view, name).ok()?
+}
+
+/// Like [`entry`], for a caller that acts on the absence of an entry.
+pub(super) fn read(view: &View, name: &Reference) -> Result<Option<Entry>, Undecodable> {
+    internal_record::read(view, &key(name))
 }
 
 /// Returns all committed entries.

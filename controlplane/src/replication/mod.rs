@@ -278,8 +278,13 @@ impl Replication {
 
     /// Commits name changes that were made directly in this master's content store.
     async fn publish_claims(&self, claims: &[Claim]) -> anyhow::Result<()> {
-        let entry_for_claim =
-            |view: &View, claim: &Claim| Entry::claimed(agreed::entry(view, &claim.name).as_ref(), claim);
+        let entry_for_claim = |view: &View, claim: &Claim| match agreed::read(view, &claim.name) {
+            Ok(before) => Entry::claimed(before.as_ref(), claim),
+            Err(error) => {
+                tracing::error!(image = %claim.name, %error, "Could not publish a local change to an image name");
+                None
+            }
+        };
         self.commit(|view| {
             claims
                 .iter()

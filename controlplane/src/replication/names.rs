@@ -80,7 +80,8 @@ impl ClusterNames {
     async fn locate(&self, name: &Reference) -> anyhow::Result<Option<Digest>> {
         self.publish_pending_claim(name).await;
         let view = self.replication.view().await;
-        let committed = agreed::entry(&view, name);
+        // After "not found", a node would pull whatever has this name in a public registry.
+        let committed = agreed::read(&view, name)?;
         let target = match (name.digest(), &committed) {
             (Some(digest), _) if !self.query_peers => digest.clone(),
             (
@@ -214,7 +215,8 @@ impl ClusterNames {
     pub(crate) async fn push_if_absent(&self, name: &Reference, digest: &Digest) -> anyhow::Result<()> {
         self.replicate(name, digest).await?;
         let absent = |view: &View| {
-            let is_absent = |name: &Reference| agreed::entry(view, name).is_none_or(|entry| entry.digest.is_none());
+            let is_absent =
+                |name: &Reference| matches!(agreed::read(view, name), Ok(None | Some(Entry { digest: None, .. })));
             [name.clone(), name.with_digest(digest.clone())]
                 .into_iter()
                 .filter(is_absent)
@@ -247,7 +249,7 @@ impl ClusterNames {
         let known = names_to_delete(&view)
             .iter()
             .any(|name| agreed::entry(&view, name).map_or(local.contains_key(name), |entry| entry.digest.is_some()));
-        if !known && self.find(name).await?.is_none() {
+        if !known && agreed::read(&view, name).is_ok() && self.find(name).await?.is_none() {
             return Ok(false);
         }
         self.change(

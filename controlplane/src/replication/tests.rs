@@ -658,3 +658,25 @@ async fn head_response_has_the_length_of_the_manifest() {
     assert!(response.ends_with("\r\n\r\n"), "{response}");
     world.stop_all().await;
 }
+
+#[actix_rt::test]
+async fn an_undecodable_name_is_an_error_until_it_is_deleted() {
+    let world = World::start(|_, _| {}).await;
+    let master = &world.masters[&0];
+    let name = reference("app:bad");
+    assert_eq!(world.push(0, "good", "a").await.0, 201);
+    crate::internal_record::put_undecodable(&master.raft, &agreed::key(&name)).await;
+
+    let old_claim = Claim {
+        name,
+        digest: Some(digest("a")),
+        time: 1,
+    };
+    master.replication.publish_claims(&[old_claim]).await.expect("skipped");
+    assert_eq!(world.get(0, "bad").await.0, 503);
+    assert_eq!(world.get(0, "good").await.0, 200);
+
+    assert_eq!(world.send(0, "DELETE", "app/manifests/bad", Vec::new()).await.0, 202);
+    assert_eq!(world.get(0, "bad").await.0, 404);
+    world.stop_all().await;
+}
