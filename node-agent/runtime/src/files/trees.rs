@@ -33,6 +33,11 @@ pub fn remove(path: &Path) -> io::Result<()> {
         Err(Errno::ENOENT) => return Ok(()),
         other => other?,
     };
+    match fs::remove_dir(path) {
+        Err(error) if error.kind() != io::ErrorKind::ResourceBusy => {}
+        empty_or_mounted => return empty_or_mounted,
+    }
+
     let mut removal = Removal {
         device: fstat(&top)?.st_dev,
         top,
@@ -78,6 +83,12 @@ impl Removal {
                 Ok(()) | Err(Errno::ENOENT) => continue,
                 Err(Errno::EISDIR) => {}
                 Err(errno) => return Err(errno.into()),
+            }
+            // A bind mount may be on the tree's own device. Only `rmdir` reveals it, before its files are lost.
+            match unlinkat(directory, name.as_os_str(), UnlinkatFlags::RemoveDir) {
+                Ok(()) | Err(Errno::ENOENT) => continue,
+                Err(Errno::EBUSY) => return Err(Errno::EBUSY.into()),
+                Err(_not_empty) => {}
             }
             if level >= DEPTH_MAX {
                 self.move_up(directory, &name)?;
@@ -260,5 +271,29 @@ mod tests {
         for name in ["out", "../secret", "pipe", ".", "none"] {
             assert_eq!(read(name, 100), None, "{name}");
         }
+    }
+
+    #[test]
+    fn a_bind_mount_from_the_same_file_system_is_not_emptied_as_root() {
+        use nix::mount::{MsFlags, mount};
+
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
+        fs::create_dir_all(path("top/mounted")).unwrap();
+        fs::create_dir(path("data")).unwrap();
+        fs::write(path("data/file"), "x").unwrap();
+
+        let mount_and_remove = || {
+            let none: Option<&str> = None;
+            nix::sched::unshare(nix::sched::CloneFlags::CLONE_NEWNS).unwrap();
+            mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none).unwrap();
+            mount(Some(&path("data")), &path("top/mounted"), none, MsFlags::MS_BIND, none).unwrap();
+            remove(&path("top/mounted")).unwrap_err();
+            remove(&path("top"))
+        };
+        let outcome = std::thread::scope(|scope| scope.spawn(mount_and_remove).join().unwrap());
+
+        assert_eq!(outcome.unwrap_err().kind(), io::ErrorKind::ResourceBusy);
+        assert!(path("data/file").exists());
     }
 }

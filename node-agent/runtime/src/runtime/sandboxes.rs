@@ -451,11 +451,12 @@ impl Inner {
     /// Returns an error if state cannot be read. Ignoring it would abandon containers that are still running.
     pub(super) fn adopt_all(self: &Arc<Self>) -> Result<()> {
         let entries = std::fs::read_dir(&self.config.root_dir).map_err(Error::io("listing", &self.config.root_dir))?;
-        for entry in entries
-            .filter_map(std::result::Result::ok)
-            .filter(|entry| entry.path().is_dir())
-        {
-            self.adopt(&entry.path())?;
+        for entry in entries {
+            let entry = entry.map_err(Error::io("listing", &self.config.root_dir))?;
+            let dir = entry.path();
+            if entry.file_type().map_err(Error::io("reading", &dir))?.is_dir() {
+                self.adopt(&dir)?;
+            }
         }
         Ok(())
     }
@@ -544,7 +545,8 @@ impl Inner {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
             entries => entries.map_err(Error::io("listing", &containers))?,
         };
-        for entry in entries.filter_map(std::result::Result::ok) {
+        for entry in entries {
+            let entry = entry.map_err(Error::io("listing", &containers))?;
             let dir = entry.path();
             let stored = records::load::<Stored<crate::spec::ContainerSpec>>(&dir.join("container.json"))?;
             let (started, exit) = (records::read_start(&dir), records::read_exit(&dir));
