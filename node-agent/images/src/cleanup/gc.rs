@@ -38,6 +38,8 @@ pub const UPLOAD_GRACE: Duration = Duration::from_secs(3600);
 pub(crate) struct Live {
     pub(crate) blobs: HashSet<String>,
     chains: HashSet<String>,
+    /// Whether a container uses an image whose layers cannot be determined.
+    has_unknown_layers: bool,
 }
 
 impl Store {
@@ -94,7 +96,9 @@ impl Store {
             let kept = if keep_manifests { self.manifests()? } else { Vec::new() };
             let live = self.compute_live(&guard, &leased, kept, now)?;
             self.collect_blobs(&live, &mut collected)?;
-            self.collect_layers(&live, &leased, trash.path(), &mut collected)?;
+            if !live.has_unknown_layers {
+                self.collect_layers(&live, &leased, trash.path(), &mut collected)?;
+            }
             self.inner
                 .parsed
                 .lock()
@@ -159,7 +163,13 @@ impl Store {
         }
         roots.extend(names.readable.into_iter().map(|record| record.digest));
         roots.extend(claims.readable.into_iter().filter_map(|claim| claim.digest));
-        roots.extend(self.pins()?.into_iter().map(|pin| pin.manifest));
+        for manifest in HashSet::<Digest>::from_iter(self.pins()?.into_iter().map(|pin| pin.manifest)) {
+            if !self.has_readable_layer_list(&manifest)? {
+                tracing::warn!(%manifest, "Kept all unpacked layers, because a container uses a damaged image");
+                live.has_unknown_layers = true;
+            }
+            roots.push(manifest);
+        }
         roots.extend(leased.iter().filter_map(|name| name.parse().ok()));
         roots.extend(self.fresh_uploads(now)?);
         let (cached_blobs, cached_chains) = self.cached_steps(now)?;
@@ -172,6 +182,23 @@ impl Store {
             }
         }
         Ok(live)
+    }
+
+    /// Returns whether a manifest and its configuration exist and match their digests.
+    fn has_readable_layer_list(&self, manifest: &Digest) -> Result<bool, StoreError> {
+        let read_intact = |digest: &Digest| -> Result<Option<serde_json::Value>, StoreError> {
+            let bytes = self.read_json_blob(digest, crate::CONFIG_BYTES_MAX)?;
+            let intact = bytes.filter(|bytes| digest.algorithm().digest(bytes) == *digest);
+            Ok(intact.and_then(|bytes| serde_json::from_slice(&bytes).ok()))
+        };
+
+        let Some(manifest) = read_intact(manifest)? else {
+            return Ok(false);
+        };
+        match manifest["config"]["digest"].as_str().map(str::parse) {
+            Some(Ok(config)) => Ok(read_intact(&config)?.is_some()),
+            _ => Ok(true),
+        }
     }
 
     /// Returns the digests that a manifest or index refers to, and marks a manifest's layer chains as live.
@@ -223,20 +250,27 @@ impl Store {
                 .filter_map(|name| name.strip_prefix("layer:"))
                 .map(str::to_owned),
         );
+        let mut unused = HashSet::new();
+        let mut is_record_lost = false;
         for name in file_names(&chains)? {
             let Ok(chain) = Digest::from_hex(&name) else { continue };
-            let Some(record) = self.chain(&chain)? else { continue };
+            let Some(record) = self.chain(&chain)? else {
+                is_record_lost |= live.chains.contains(&name);
+                continue;
+            };
             if live.chains.contains(&name) || keep.contains(&record.id) {
                 keep.insert(record.id);
             } else {
                 let path = chains.join(&name);
                 fs::remove_file(&path).during("remove", &path)?;
                 collected.freed_bytes += record.size;
+                unused.insert(record.id);
             }
         }
         let layers = self.path("layers");
         for name in file_names(&layers)? {
-            if !keep.contains(&name) {
+            // Any directory without a record could be the one that the lost record named.
+            if !keep.contains(&name) && (!is_record_lost || unused.contains(&name)) {
                 let path = layers.join(&name);
                 fs::rename(&path, trash.join(&name)).during("rename", &path)?;
                 collected.layers += 1;

@@ -118,12 +118,16 @@ impl Store {
 
     /// Like [`Store::claim`], for callers that changed the name while holding the lock.
     pub(crate) fn claim_locked(&self, _alone: &NamesLock, name: &Reference, now: SystemTime) -> Result<(), StoreError> {
-        let Some(agreed) = self.cluster_record()? else {
+        // A damaged record also shows that masters serve this store. Without a claim, they would revert the change.
+        let record_path = self.path("agreed");
+        if !record_path.try_exists().during("check for", &record_path)? {
             return Ok(());
-        };
+        }
+
+        let agreed_time = self.cluster_record()?.map_or(0, |agreed| agreed.time);
         for single_name in single_names(name) {
             let previous_time = self.claim_of(&single_name)?.map_or(0, |claim| claim.time);
-            let time = millis(now).max(agreed.time.max(previous_time) + 1);
+            let time = millis(now).max(agreed_time.max(previous_time) + 1);
             let digest = self.name(&single_name)?.map(|record| record.digest);
             self.write_claim(&Claim {
                 name: single_name,
@@ -411,5 +415,15 @@ mod tests {
         );
         store.apply_cluster_name(&two, None, 7000).unwrap();
         assert!(store.name(&two).unwrap().is_none());
+    }
+
+    #[test]
+    fn a_change_is_claimed_although_the_record_of_the_cluster_is_damaged() {
+        let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
+        store.serve_cluster("one").unwrap();
+        fs::write(store.path("agreed"), "").unwrap();
+
+        store.claim(&name("b:1"), at(5)).unwrap();
+        assert!(store.claim_of(&name("b:1")).unwrap().is_some());
     }
 }

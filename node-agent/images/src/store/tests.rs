@@ -269,3 +269,34 @@ fn several_handles_share_one_directory_as_root() {
     });
     assert_eq!(store.find("a:1").unwrap().unwrap().names.len(), 41);
 }
+
+#[test]
+fn gc_keeps_the_layers_of_a_container_whose_image_is_damaged_as_root() {
+    for damaged in ["manifest", "configuration", "chain"] {
+        let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
+        let image = store.find("a:1").unwrap().unwrap();
+        let layer = store.prepare(&image).unwrap().lowerdirs()[0].clone();
+        store
+            .pin(&Pin {
+                owner: "n1".into(),
+                id: "c1".into(),
+                manifest: image.manifest.clone(),
+            })
+            .unwrap();
+        store.remove("a:1").unwrap();
+        let path = match damaged {
+            "manifest" => store.blob_path(&image.manifest),
+            "configuration" => store.blob_path(&image.id),
+            _ => trierarch_primitives::stored::entries(&store.path("chains"))
+                .unwrap()
+                .remove(0),
+        };
+        fs::write(path, "{}").unwrap();
+
+        store.gc(later()).unwrap();
+        assert!(layer.join("a").exists(), "{damaged}");
+
+        store.unpin("n1", "c1").unwrap();
+        assert_eq!(store.gc(later()).unwrap().layers, 1, "{damaged}");
+    }
+}
