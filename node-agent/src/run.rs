@@ -13,6 +13,7 @@ use trierarch_client::Reflector;
 use trierarch_network::PodNetwork;
 use trierarch_network::resolv::ResolvFile;
 use trierarch_network::services::mixed::ServiceSnapshot;
+use trierarch_primitives::stored;
 use trierarch_runtime::{Runtime, RuntimeConfig, RuntimeEvent};
 
 use crate::config::{AgentConfig, AgentExtras};
@@ -73,6 +74,7 @@ fn start(
         // Files that pods see must have the modes that Kubernetes specifies, regardless of the umask that the agent
         // inherited.
         umask(Mode::S_IWGRP | Mode::S_IWOTH);
+        check_saved_state(&config).await?;
         let addressing = Addressing::new(&config, &extras);
         let port = config.streaming_address.port();
         addressing
@@ -95,7 +97,7 @@ fn start(
         let events = Recorder::start(config.client.clone(), config.node_name.clone());
         let http = crate::kubelet::effects::handler::http_client().map_err(|e| AgentError::Directory {
             path: config.data_dir.clone(),
-            source: std::io::Error::other(e),
+            source: std::io::Error::other(format!("cannot create the HTTP client for probes: {e}")),
         })?;
         let machine = status::read_machine(&config.data_dir);
         let (network_up, network) = watch::channel(None);
@@ -178,6 +180,17 @@ async fn start_runtime(config: &AgentConfig) -> Result<Arc<Runtime>, AgentError>
     runtime.observe_cgroups(crate::metrics::runtime::cgroup_changed);
     trierarch_client::observer::install(crate::metrics::masters::request_finished);
     Ok(Arc::new(runtime))
+}
+
+/// Fails if state that concerns the whole node is unreadable. Without the list of its pods, the agent would replace
+/// every container.
+async fn check_saved_state(config: &AgentConfig) -> Result<(), AgentError> {
+    let unreadable = |source| AgentError::Directory {
+        path: config.data_dir.clone(),
+        source,
+    };
+    stored::entries(&config.data_dir.join("pods")).map_err(unreadable)?;
+    settings::repair(config).await.map_err(unreadable)
 }
 
 /// Removes the files and image pins of containers that the runtime does not know.

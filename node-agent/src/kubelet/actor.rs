@@ -12,6 +12,7 @@ use actix::{
 use k8s_openapi::api::core::v1::Pod;
 use parking_lot::Mutex;
 use trierarch_client::Reflector;
+use trierarch_client::freshness::Report;
 
 use super::context::Context;
 use super::decide::admission::{self, NodeAllocation};
@@ -157,8 +158,11 @@ impl Kubelet {
                 worker.vanished = true;
             }
         }
-        let is_orphan =
-            |uid: &String, leftover: &mut Leftover| !present.contains(uid) && (is_complete || is_static(&leftover.pod));
+        let freshness = self.context.client().freshness().subscribe();
+        let is_orphan = |uid: &String, leftover: &mut Leftover| {
+            !present.contains(uid)
+                && (is_static(&leftover.pod) || (is_complete && !is_undecodable(&leftover.pod, &freshness.borrow())))
+        };
         let orphans: Vec<_> = self.leftovers.extract_if(is_orphan).collect();
         for (uid, Leftover { pod, record }) in orphans {
             tracing::info!(
@@ -310,6 +314,15 @@ impl Kubelet {
             },
         );
     }
+}
+
+/// Returns whether a pod is missing from the agent's list only because the agent cannot decode it.
+fn is_undecodable(pod: &Pod, report: &Report) -> bool {
+    report.undecodable.iter().any(|object| {
+        object.path.starts_with("/api/v1/pods")
+            && pod.metadata.namespace.as_ref() == Some(&object.namespace)
+            && pod.metadata.name.as_ref() == Some(&object.name)
+    })
 }
 
 impl Actor for Kubelet {

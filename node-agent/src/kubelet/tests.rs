@@ -369,3 +369,27 @@ fn a_worker_can_be_dropped_with_its_runtime() {
     drop((system, worker, node));
     assert!(!has_panicked.load(std::sync::atomic::Ordering::Relaxed));
 }
+
+#[test]
+fn a_pod_that_a_restarted_agent_cannot_decode_is_not_taken_for_deleted() {
+    actix::System::new().block_on(async {
+        let client = fake_api(|request| async move {
+            if request.uri() != "/api/v1/pods" {
+                return std::future::pending().await;
+            }
+            json!({"metadata": {}, "items": [{"metadata": {"namespace": "n", "name": "kept"}, "spec": 1}]})
+        })
+        .await;
+        let dir = tempfile::tempdir().unwrap();
+        for path in ["pods/a", "logs/n_kept_a", "pods/b", "logs/n_deleted_b"] {
+            std::fs::create_dir_all(dir.path().join(path)).unwrap();
+        }
+        let serving = Arc::new(crate::node::bootstrap::ServingIdentity::default());
+        let mut config = AgentConfig::new("n1", Ipv4Addr::LOCALHOST, client.clone(), serving, Vec::new());
+        config.data_dir = dir.path().to_owned();
+
+        let _kubelet = Kubelet::new(context(config), Reflector::start(client, "/api/v1/pods")).start();
+        wait_until(|| !dir.path().join("pods/b").exists()).await;
+        assert!(dir.path().join("logs/n_kept_a").exists());
+    });
+}

@@ -6,9 +6,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Node;
 use trierarch_api::cluster_network::{ClusterNetwork, SETTINGS_ANNOTATION};
 use trierarch_primitives::atomic_file::{self, Durability, Mode};
+use trierarch_primitives::stored;
 
 use crate::config::{AgentConfig, AgentExtras};
 use crate::context::NodeContext;
@@ -84,9 +86,48 @@ impl Follower {
     }
 }
 
-/// Returns the settings that the agent with this data directory last received.
+/// Returns the settings that the agent with this data directory last received, if they can be read. The agent does not
+/// start while they are unreadable.
 pub fn saved(data_dir: &Path) -> Option<ClusterNetwork> {
-    serde_json::from_slice(&std::fs::read(path(data_dir)).ok()?).ok()
+    load(data_dir).unwrap_or_else(|error| {
+        tracing::warn!(%error, "Could not read the saved network settings");
+        None
+    })
+}
+
+/// Replaces saved settings that cannot be read with those of the node's Node object.
+///
+/// # Errors
+/// Fails if no master provides them. The agent must not start then, because it could send clear text in a cluster that
+/// encrypts its traffic.
+pub(crate) async fn repair(config: &AgentConfig) -> io::Result<()> {
+    let Err(unreadable) = load(&config.data_dir) else {
+        return Ok(());
+    };
+
+    let replace = async {
+        let node: serde_json::Value = config
+            .client
+            .get(&format!("/api/v1/nodes/{}", config.node_name))
+            .await?;
+        let text = node["metadata"]["annotations"][SETTINGS_ANNOTATION].as_str();
+        let settings = serde_json::from_str(text.context("the Node has no settings")?)?;
+        Follower { saved: None }.save(&config.data_dir, settings).await?;
+        anyhow::Ok(())
+    };
+    replace.await.map_err(|error| {
+        io::Error::other(format!(
+            "{unreadable}, and fetching the settings failed ({error:#}): start the agent again when a master is \
+             reachable, or delete the file if the cluster does not encrypt pod traffic"
+        ))
+    })?;
+
+    tracing::warn!(error = %unreadable, "Replaced unreadable network settings with those of the cluster");
+    Ok(())
+}
+
+fn load(data_dir: &Path) -> io::Result<Option<ClusterNetwork>> {
+    stored::read(&path(data_dir), |bytes| serde_json::from_slice(bytes))
 }
 
 /// Returns the settings with which the agent starts.
@@ -163,5 +204,34 @@ mod tests {
             start_and_receive(&node("?", "?")).await,
             Err(SettingsError::Decode(_))
         ));
+    }
+
+    #[tokio::test]
+    async fn unreadable_settings_do_not_turn_encryption_off() {
+        let directory = tempfile::tempdir().unwrap();
+        let start = async |response: serde_json::Value| {
+            let client = fake_api(move |_request| std::future::ready(response.clone())).await;
+            let serving = std::sync::Arc::new(crate::node::bootstrap::ServingIdentity::default());
+            let mut config = AgentConfig::new("n1", [127, 0, 0, 1].into(), client, serving, Vec::new());
+            config.data_dir = directory.path().to_owned();
+            repair(&config)
+                .await
+                .map(|()| initial(&config, &AgentExtras::default()))
+        };
+        let failure = json!({"kind": "Status", "code": 500});
+        assert!(
+            !start(failure.clone()).await.unwrap().encrypted,
+            "a new node has no settings"
+        );
+
+        std::fs::create_dir(directory.path().join(STATE_DIR)).unwrap();
+        std::fs::write(path(directory.path()), "{").unwrap();
+        assert!(start(failure).await.unwrap_err().to_string().contains("settings.json"));
+        assert!(
+            start(json!(node("10.1.0.0/16", "10.2.0.0/16")))
+                .await
+                .unwrap()
+                .encrypted
+        );
     }
 }

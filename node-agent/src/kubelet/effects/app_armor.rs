@@ -9,6 +9,7 @@ use serde::Deserialize;
 use trierarch_api::app_armor::{DEFAULT_LABEL, NAMESPACE, RUNTIME_DEFAULT};
 use trierarch_client::Reflector;
 use trierarch_primitives::atomic_file::{self, Durability, Mode};
+use trierarch_primitives::stored;
 use trierarch_runtime::SandboxSpec;
 use trierarch_runtime::app_armor::{self, DEFAULT_PROFILE};
 
@@ -39,10 +40,13 @@ struct Metadata {
 pub(crate) fn follow_default(context: Arc<Context>) -> impl Future<Output = ()> {
     let file = context.config.data_dir.join(DEFAULT_FILE);
     if app_armor::is_enabled() {
-        let stored = std::fs::read_to_string(&file).ok();
-        context
-            .confines_by_default
-            .send_replace(stored.map(|text| text == RUNTIME_DEFAULT));
+        match load(&file) {
+            Ok(confines) => {
+                context.confines_by_default.send_replace(confines);
+            }
+            // New pods then wait for the masters' value, as on a new node.
+            Err(error) => tracing::warn!(%error, "Could not read the cluster's default AppArmor profile"),
+        }
     }
     async move {
         if !app_armor::is_enabled() {
@@ -101,6 +105,15 @@ async fn report_missing_parser(context: &Context) {
     }
 }
 
+/// Returns whether the stored default confines containers.
+fn load(file: &std::path::Path) -> std::io::Result<Option<bool>> {
+    stored::read(file, |bytes| match str::from_utf8(bytes) {
+        Ok(RUNTIME_DEFAULT) => Ok(true),
+        Ok(UNCONFINED) => Ok(false),
+        _ => Err("unknown profile"),
+    })
+}
+
 fn store(file: &std::path::Path, confines: bool) {
     let profile = if confines { RUNTIME_DEFAULT } else { UNCONFINED };
     tracing::info!(profile, "Received the cluster's default AppArmor profile");
@@ -139,4 +152,22 @@ pub(super) fn prepare(pod: &Pod, container: &Container, sandbox: &SandboxSpec) -
         Profile::Localhost(name) => app_armor::check_loaded(name).map(|()| name)?,
     };
     Ok(Some(name.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_damaged_default_does_not_mean_unconfined() {
+        let directory = tempfile::tempdir().unwrap();
+        let file = directory.path().join(DEFAULT_FILE);
+        for confines in [false, true] {
+            store(&file, confines);
+            assert_eq!(load(&file).unwrap(), Some(confines));
+        }
+
+        std::fs::write(&file, "").unwrap();
+        assert!(load(&file).is_err());
+    }
 }

@@ -6,6 +6,8 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::{Pod, PodSpec};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
+use trierarch_primitives::stored;
+
 use crate::pod::observed::PodRecord;
 use crate::pod::saved;
 
@@ -24,11 +26,13 @@ pub(crate) fn read(data_dir: &Path) -> HashMap<String, Leftover> {
     for uid in entry_names(&data_dir.join("pods")) {
         let dir = data_dir.join("pods").join(&uid);
         let pod = saved::read(&dir);
-        let record = std::fs::read(dir.join("record.json")).ok();
-        let record: Option<PodRecord> = record.and_then(|bytes| serde_json::from_slice(&bytes).ok());
-        if pod.is_none() || record.is_none() {
-            tracing::warn!(uid, "Found an unreadable pod record");
+        let record = stored::read(&dir.join("record.json"), |bytes| serde_json::from_slice(bytes));
+        if pod.is_none() || !matches!(record, Ok(Some(_))) {
+            let error = record.as_ref().err().map(tracing::field::display);
+            tracing::warn!(uid, path = %dir.display(), error, "Found an unreadable pod record");
         }
+        // Records are not synced, so a power cut can tear one. The pod then starts again, with its volumes.
+        let record = record.unwrap_or_default();
         let pod = pod.unwrap_or_else(|| placeholder_pod(data_dir, &uid));
         found.insert(uid, Leftover { pod, record });
     }

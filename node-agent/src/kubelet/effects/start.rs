@@ -377,7 +377,8 @@ fn prepare_and_create(
     spec.set_image_volumes(image_volumes.unwrap_or_default());
     spec.resources.hugepage_limits = huge_pages::container_limits(pod, container, &context.allocatable);
     if pod.spec.as_ref().is_some_and(|spec| spec.host_users == Some(false)) {
-        spec.overlay_sources = crate::pod::image_layers::load(&pod_dir);
+        spec.overlay_sources = crate::pod::image_layers::load(&pod_dir)
+            .map_err(|error| create_error(format!("{error}: delete the pod to mount its image volumes again")))?;
     }
     log_links::add_mounts(&context.config.data_dir, &mut spec.mounts)
         .map_err(|e| create_error(format!("cannot mount the pod logs in /var/log: {e}")))?;
