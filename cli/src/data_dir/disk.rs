@@ -41,6 +41,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sys::stat::{major, minor};
 use nix::sys::statvfs::statvfs;
 use parking_lot::Mutex;
+use trierarch_primitives::stored;
 use trierarch_runtime::{private, trees};
 
 use super::loop_device;
@@ -127,7 +128,7 @@ pub fn ensure_container_storage(directory: &Path, parts: &[&str]) -> anyhow::Res
             break lock;
         }
     };
-    let is_new = !disk.file.exists();
+    let is_new = !stored::exists(&disk.file)?;
     let created = if is_new { disk.create_image() } else { Ok(()) };
     let outcome = created.and_then(|()| disk.mount(parts).map(drop));
     if outcome.is_err() && is_new {
@@ -445,11 +446,11 @@ impl Disk {
     fn migrate(&self, name: &str) -> anyhow::Result<()> {
         let (original, image_path) = (self.data_dir.join(name), self.root.join(name));
         let [partial_copy, complete_copy] = ["begun", "whole"].map(|state| self.root.join(format!(".{name}.{state}")));
-        if !complete_copy.exists() {
-            if !has_entries(&original) || !contains_data(&original)? {
+        if !stored::exists(&complete_copy)? {
+            if stored::entries(&original)?.is_empty() || !contains_data(&original)? {
                 return Ok(trees::remove(&original)?);
             }
-            if has_entries(&image_path) {
+            if !stored::entries(&image_path)?.is_empty() {
                 let backup =
                     super::entries::unused_backup_name(&self.data_dir, jiff::Timestamp::now(), &format!("-{name}"));
                 let backup = self.data_dir.join(backup);
@@ -557,10 +558,6 @@ fn is_mounted(path: &Path) -> bool {
 /// Returns whether `path` is a mount point or a symlink to another location.
 fn is_mount_or_symlink(path: &Path) -> bool {
     is_mounted(path) || path.is_symlink()
-}
-
-fn has_entries(directory: &Path) -> bool {
-    fs::read_dir(directory).is_ok_and(|mut entries| entries.next().is_some())
 }
 
 /// Returns whether the tree contains anything other than directories and lock files.

@@ -8,6 +8,7 @@ use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 use trierarch_client::JoinToken;
 use trierarch_controlplane::identity::pki::write_private;
+use trierarch_primitives::stored;
 
 use super::{Instance, Role, config_file, options, trusted_proxies};
 
@@ -92,8 +93,9 @@ pub fn check(role: Role, paths: &[&Path]) -> anyhow::Result<()> {
 /// installed service fails, it is uninstalled. A service that is only slow keeps running.
 pub fn install(instance: &Instance, token: Option<&JoinToken>) -> anyhow::Result<()> {
     let role = instance.role;
-    let is_new = !settings_file(role, "env").exists();
-    let saved = std::fs::read_to_string(settings_file(role, "env")).unwrap_or_default();
+    let saved = stored::read(&settings_file(role, "env"), |bytes| String::from_utf8(bytes.to_vec()))?;
+    let is_new = saved.is_none();
+    let saved = saved.unwrap_or_default();
     let variables = unit_variables(role, &saved, |name| std::env::var(name).ok())?;
     let mut options = service_options(options::for_next_start().into_iter().skip(1));
     // The unit reads the configuration file at each start, but ignores `init` in it.

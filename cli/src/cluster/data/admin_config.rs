@@ -8,8 +8,12 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 use trierarch_controlplane::identity::pki;
+use trierarch_primitives::stored;
 
 use crate::cluster::topology::Topology;
+
+/// The start of the extension of a kubeconfig that was moved aside.
+pub const UNREADABLE: &str = "unreadable-";
 
 /// Builds the administrator's kubeconfig for a local cluster.
 pub fn for_local_cluster(topology: &Topology, ca_pem: &str, certificate: &str, key: &str) -> Value {
@@ -46,22 +50,27 @@ pub fn for_server(name: &str, server: &str, ca_pem: &str, certificate: &str, key
 /// # Errors
 /// Fails if the file cannot be written.
 pub fn write(path: &Path, generated: &Value) -> anyhow::Result<()> {
-    let kubeconfig = match std::fs::read_to_string(path) {
-        Ok(text) => merge(&text, generated).unwrap_or_else(|error| {
-            let backup_path = path.with_extension(format!("unreadable-{}", jiff::Timestamp::now().as_second()));
-            eprintln!(
-                "{} cannot be read ({error}): moving it to {}",
-                path.display(),
-                backup_path.display()
-            );
-            // the file is unusable, so it is overwritten even if the rename fails
-            let _best_effort = std::fs::rename(path, &backup_path);
-            generated.clone()
-        }),
-        Err(_missing) => generated.clone(),
-    };
+    let kubeconfig = merge_with_file(path, generated)?;
     pki::write_private(path, serde_yaml::to_string(&kubeconfig)?.as_bytes())
         .with_context(|| format!("cannot write {}", path.display()))
+}
+
+/// Returns the kubeconfig at `path` with the entries of `generated`. A file that cannot be decoded is moved aside,
+/// because it may hold the user's credentials for other clusters.
+///
+/// # Errors
+/// Fails if the file cannot be read or moved.
+pub fn merge_with_file(path: &Path, generated: &Value) -> std::io::Result<Value> {
+    let decode = |bytes: &[u8]| merge(str::from_utf8(bytes).map_err(|error| error.to_string())?, generated);
+    match stored::read(path, decode) {
+        Err(error) if error.kind() == std::io::ErrorKind::InvalidData => {
+            let backup_path = path.with_extension(format!("{UNREADABLE}{}", jiff::Timestamp::now().as_second()));
+            eprintln!("{error}: moving it to {}", backup_path.display());
+            std::fs::rename(path, &backup_path)?;
+            Ok(generated.clone())
+        }
+        merged => Ok(merged?.unwrap_or_else(|| generated.clone())),
+    }
 }
 
 /// Merges `generated` into the kubeconfig in `text`, replacing entries of the same name. An existing context is kept,
@@ -155,5 +164,16 @@ mod tests {
         for text in ["", "- a", "clusters: 3", "a: [", "\u{0}\u{0}"] {
             assert!(merge(text, &generated_config(6443, "new")).is_err(), "{text:?}");
         }
+    }
+
+    #[test]
+    fn a_kubeconfig_in_another_encoding_is_moved_aside() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("kubeconfig");
+        std::fs::write(&path, b"# caf\xe9").unwrap();
+
+        write(&path, &generated_config(1, "key")).unwrap();
+        let files = stored::entries(dir.path()).unwrap();
+        assert!(files.iter().any(|file| std::fs::read(file).unwrap() == b"# caf\xe9"));
     }
 }

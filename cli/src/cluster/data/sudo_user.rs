@@ -80,10 +80,8 @@ impl SudoUser {
                 .recursive(true)
                 .mode(0o750)
                 .create(kube_dir(&self.home))?;
-            let merged = fs::read_to_string(&path)
-                .ok()
-                .and_then(|text| admin_config::merge(&text, &admin_kubeconfig).ok());
-            let text = serde_yaml::to_string(merged.as_ref().unwrap_or(&admin_kubeconfig)).map_err(io::Error::other)?;
+            let merged = admin_config::merge_with_file(&path, &admin_kubeconfig)?;
+            let text = serde_yaml::to_string(&merged).map_err(io::Error::other)?;
             let mut file = fs::OpenOptions::new()
                 .write(true)
                 .create(true)
@@ -109,6 +107,13 @@ pub fn kubeconfigs(home: &Path) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> = entries
         .filter(|entry| entry.file_name().to_string_lossy().starts_with(PREFIX))
         .map(|entry| entry.path())
+        .filter(|path| {
+            !path
+                .extension()
+                .unwrap_or_default()
+                .to_string_lossy()
+                .starts_with(admin_config::UNREADABLE)
+        })
         .collect();
     found.sort();
     found
@@ -143,7 +148,12 @@ mod tests {
         let home = tempfile::tempdir().expect("a temporary directory");
         assert!(own_kubeconfig(home.path()).is_err());
         fs::create_dir(kube_dir(home.path())).expect("made");
-        for (name, found) in [("config", false), ("trierarch-main", true), ("trierarch-test", false)] {
+        for (name, found) in [
+            ("config", false),
+            ("trierarch-main", true),
+            ("trierarch-main.unreadable-1", true),
+            ("trierarch-test", false),
+        ] {
             fs::write(kube_dir(home.path()).join(name), "").expect("written");
             assert_eq!(own_kubeconfig(home.path()).is_ok(), found, "after {name}");
         }

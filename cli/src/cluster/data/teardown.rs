@@ -5,6 +5,8 @@ use std::path::Path;
 
 use anyhow::Context as _;
 
+use trierarch_primitives::stored;
+
 use crate::cluster::supervisor::{self, SupervisorCommand};
 use crate::cluster::topology::Topology;
 use crate::cluster::{kept_volumes, stop};
@@ -50,7 +52,7 @@ pub async fn take_down(topology: &Topology, options: RemoveOptions) -> anyhow::R
         .chain(CLUSTER_ENTRIES)
     {
         let path = topology.data_dir.join(name);
-        if name == "nodes" && kept_volumes::are_kept(&topology.data_dir) {
+        if name == "nodes" && stored::exists(&topology.data_dir.join(kept_volumes::VOLUMES_FILE))? {
             remove_all_but_volumes(&path)
         } else {
             remove(&path)
@@ -60,14 +62,8 @@ pub async fn take_down(topology: &Topology, options: RemoveOptions) -> anyhow::R
 }
 
 fn remove_all_but_volumes(nodes: &Path) -> anyhow::Result<()> {
-    let entries = |directory: &Path| match std::fs::read_dir(directory) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        listing => listing
-            .and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect())
-            .with_context(|| format!("cannot read {}", directory.display())),
-    };
-    for node in entries(nodes)?.iter().filter(|node| node.is_dir()) {
-        entries(node)?
+    for node in stored::entries(nodes)?.iter().filter(|node| node.is_dir()) {
+        stored::entries(node)?
             .iter()
             .filter(|part| !part.ends_with("volumes"))
             .try_for_each(|part| remove(part))?;

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use trierarch_controlplane::identity::pki::bundle_path;
 use trierarch_controlplane::join::membership_path;
+use trierarch_primitives::stored;
 
 use super::ready::QuorumLost;
 use crate::cluster::data_dir_option;
@@ -42,6 +43,31 @@ pub fn check_masters(topology: &Topology) -> Result<(), Damage> {
     Err(Damage::MastersMissing(
         topology.data_dir.join("masters").display().to_string(),
     ))
+}
+
+/// Returns whether a directory without a description holds a store or volumes, which a failed start must not remove.
+///
+/// # Errors
+/// Fails if the directory cannot be examined.
+pub fn has_earlier_data(data_dir: &Path) -> std::io::Result<bool> {
+    let hosts =
+        |role: &str| stored::entries(&data_dir.join(role)).map(|all| all.into_iter().filter(|path| !path.is_file()));
+    for master in hosts("masters")? {
+        if stored::exists(&membership_path(&master))? || stored::exists(&master.join("store/log"))? {
+            return Ok(true);
+        }
+    }
+
+    // The removal of a cluster spares the volumes that `down --keep-volumes` has recorded.
+    if crate::cluster::kept_volumes::are_kept(data_dir) {
+        return Ok(false);
+    }
+    for node in hosts("nodes")? {
+        if !stored::entries(&node.join("volumes"))?.is_empty() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Adds the ways forward to an error for which [`is_damage`] is true.
@@ -96,5 +122,24 @@ mod tests {
         assert!(can_resume(&[]) && can_resume(&[keys]), "an interrupted first start");
         assert!(can_resume(&[keys, member, node]));
         assert!(!can_resume(&[node]) && !can_resume(&[member, node]) && !can_resume(&[keys, node]));
+    }
+
+    #[test]
+    fn a_directory_with_a_store_or_volumes_is_not_new() {
+        let with_file = |file: &str| {
+            let dir = tempfile::tempdir().unwrap();
+            trierarch_controlplane::identity::pki::write_private(&dir.path().join(file), b"").unwrap();
+            has_earlier_data(dir.path())
+        };
+
+        for file in [
+            "masters/m1/member.json",
+            "masters/m1/store/log/CURRENT",
+            "nodes/n1/volumes/pvc-1/file",
+        ] {
+            assert!(with_file(file).unwrap(), "{file}");
+        }
+        assert!(!with_file("masters/notes").unwrap());
+        assert!(with_file("masters").is_err());
     }
 }

@@ -261,7 +261,7 @@ impl Start {
                 );
             }
         }
-        let is_new = existing.is_none() && !has_members(data_dir);
+        let is_new = existing.is_none() && !damage::has_earlier_data(data_dir)?;
         files::prepare(&topology)?;
         start_supervisor(&topology)?;
         let outcome = tokio::select! {
@@ -295,17 +295,6 @@ impl Start {
         }
         Err(error)
     }
-}
-
-/// Returns `true` if a master in this directory has been a cluster member, even if the topology file is gone.
-fn has_members(data_dir: &Path) -> bool {
-    let masters = std::fs::read_dir(data_dir.join("masters"))
-        .into_iter()
-        .flatten()
-        .flatten();
-    masters
-        .into_iter()
-        .any(|master| trierarch_controlplane::join::membership_path(&master.path()).exists())
 }
 
 /// Loads the directory's cluster, and fails if it is running. The leftovers of an experiment are removed.
