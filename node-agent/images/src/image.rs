@@ -181,7 +181,7 @@ impl Store {
     }
 
     /// Looks up an image as a user or the kubelet specifies it: by name, by image ID (with or without `sha256:`), by at
-    /// least 4 leading digits of an ID, or by manifest digest.
+    /// least 4 leading digits of an ID, or by manifest digest. A name such as `cafe` takes precedence over an ID.
     ///
     /// # Errors
     /// Fails if the text is not a valid reference, if a prefix matches several images, or if the stored image is
@@ -195,6 +195,13 @@ impl Store {
             && digits.len() <= 128
             && digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
         {
+            if digits == text
+                && let Ok(name) = Reference::parse(text)
+                && let Some(image) = self.get(&name)?
+            {
+                return Ok(Some(image));
+            }
+
             let mut candidates = self.list()?;
             candidates.retain(|image| {
                 [&image.id, &image.target, &image.manifest]

@@ -159,6 +159,22 @@ mod tests {
     }
 
     #[test]
+    fn a_name_that_looks_like_an_id_removes_only_the_named_image() {
+        let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
+        let prefix = store.find("a:1").unwrap().unwrap().id.short().to_owned();
+        let other = crate::testing::docker_archive(&[&prefix], &[&archive(&[file("b", b"2")])]);
+        let options = crate::import::ImportOptions {
+            no_unpack: true,
+            ..Default::default()
+        };
+        crate::import::import(&store, &other[..], &options, &crate::progress::Progress::none()).unwrap();
+
+        store.remove(&prefix).unwrap().unwrap();
+        assert!(store.get(&name(&prefix)).unwrap().is_none());
+        assert!(store.find("a:1").unwrap().is_some());
+    }
+
+    #[test]
     fn an_image_in_use_keeps_its_last_name() {
         let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
         let image = store.find("a:1").unwrap().unwrap();
