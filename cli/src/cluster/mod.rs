@@ -14,7 +14,9 @@ pub mod resume;
 pub mod topology;
 
 // The folders only group the files. Their modules are used through these paths.
-pub use self::data::{admin_config, aside, disaster, files, kept_volumes, lock, saved, sudo_user, teardown};
+pub use self::data::{
+    admin_config, aside, disaster, files, kept_volumes, lock, saved, shared_folders, sudo_user, teardown,
+};
 pub use self::forwarding::{forward, localhost, loopback_proxy, stored_network};
 use self::processes::pod_shutdown;
 pub use self::processes::{cgroup, host, open_files, parts, process, stop, supervisor};

@@ -55,7 +55,7 @@ fn abandoned_build_dirs(base: &Path) -> Vec<PathBuf> {
             path.is_dir()
                 && path
                     .file_name()
-                    .is_some_and(|name| name.to_string_lossy().starts_with("build-"))
+                    .is_some_and(|name| crate::cluster::shared_folders::is_build(&name.to_string_lossy()))
         })
         .filter(|path| !ProcessId::load(&pid_file_path(path)).is_some_and(|process| process.is_alive()))
         .collect()

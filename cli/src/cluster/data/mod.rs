@@ -8,5 +8,6 @@ pub mod files;
 pub mod kept_volumes;
 pub mod lock;
 pub mod saved;
+pub mod shared_folders;
 pub mod sudo_user;
 pub mod teardown;

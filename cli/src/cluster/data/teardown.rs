@@ -9,7 +9,7 @@ use trierarch_primitives::stored;
 
 use crate::cluster::supervisor::{self, SupervisorCommand};
 use crate::cluster::topology::Topology;
-use crate::cluster::{kept_volumes, stop};
+use crate::cluster::{kept_volumes, shared_folders, stop};
 use crate::data_dir::entries::CLUSTER_ENTRIES;
 
 /// Selects the optional data to remove along with a cluster.
@@ -29,8 +29,7 @@ pub async fn take_down(topology: &Topology, options: RemoveOptions) -> anyhow::R
     stop::stop(topology, &SupervisorCommand::Down).await?;
     // Nodes and images may be on a separate file system.
     crate::data_dir::prepare(&topology.data_dir)?;
-    // A killed build may have left the mounts of its steps behind.
-    supervisor::unmount_below(&topology.data_dir.join("builds"));
+    shared_folders::remove_builds(&topology.data_dir)?;
     let images = topology.data_dir.join("images");
     if !options.images
         && images.is_dir()
@@ -41,14 +40,15 @@ pub async fn take_down(topology: &Topology, options: RemoveOptions) -> anyhow::R
             "Could not remove the images stored only in the cluster's registry"
         );
     }
-    let optional_entries = [("images", options.images), ("log", options.logs)]
-        .into_iter()
-        .filter(|(_, wanted)| *wanted)
-        .map(|(name, _)| name);
+    if options.images {
+        shared_folders::remove_images(&topology.data_dir)?;
+    }
+    if options.logs {
+        shared_folders::remove_logs(&topology.data_dir)?;
+    }
     // The cluster's description is removed last, so that the next `down` can finish an interrupted one.
-    for name in ["builds", crate::data_dir::entries::STAGING_DIR]
+    for name in [crate::data_dir::entries::STAGING_DIR]
         .into_iter()
-        .chain(optional_entries)
         .chain(CLUSTER_ENTRIES)
     {
         let path = topology.data_dir.join(name);

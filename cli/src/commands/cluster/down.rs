@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 
 use crate::cluster::sudo_user::SudoUser;
-use crate::cluster::teardown::{RemoveOptions, remove, remove_directory, take_down};
+use crate::cluster::teardown::{RemoveOptions, remove, take_down};
 use crate::cluster::topology::Topology;
 use crate::cluster::{aside, kept_volumes, lock};
 
@@ -39,7 +39,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         if args.images {
             crate::data_dir::mount_images(&data_dir.join("images"))?;
             ensure_is_image_store(&data_dir.join("images"))?;
-            remove_directory(&data_dir.join("images"))?;
+            crate::cluster::shared_folders::remove_images(&data_dir)?;
             if crate::rootless::is_inside() {
                 // A killed build leaves files behind that the user cannot delete.
                 crate::standalone::builder::remove_abandoned(&data_dir)?;

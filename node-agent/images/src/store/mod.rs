@@ -83,6 +83,8 @@ const DIRECTORIES: &[&str] = &[
     "build",
     "referrers",
 ];
+/// The entries of the root that are not in [`DIRECTORIES`].
+const OTHER_ENTRIES: [&str; 6] = ["agreed", "archives", "build-mounts", "claims", "lock", "names.lock"];
 
 impl Store {
     /// Opens the store in `root`, creating the directory if necessary.
@@ -114,6 +116,13 @@ impl Store {
             }),
             for_cluster: false,
         })
+    }
+
+    /// Returns whether a store creates an entry with this name in its root. This function is internal to Trierarch.
+    #[doc(hidden)]
+    pub fn owns_entry(name: &str) -> bool {
+        let mut paths = DIRECTORIES.iter().chain(&OTHER_ENTRIES);
+        paths.any(|path| path.split('/').next() == Some(name))
     }
 
     /// Returns the store's root directory.
