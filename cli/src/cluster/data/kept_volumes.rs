@@ -36,6 +36,9 @@ pub async fn save(topology: &Topology) -> anyhow::Result<usize> {
         .get(VOLUMES_API_PATH)
         .await
         .context("cannot list the volumes to keep, which needs a running cluster: run trierarch up, then try again")?;
+    if let Some(problem) = items(&list, "items").find_map(trierarch_api::transfer::unreadable) {
+        anyhow::bail!("cannot keep the volumes, because {problem}");
+    }
     if let Some(volume) = items(&list, "items").find(|volume| changes_directory(volume)) {
         anyhow::bail!(
             "cannot keep the volume {} while it is being moved or restored: try again when that has ended",

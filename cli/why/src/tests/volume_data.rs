@@ -139,6 +139,15 @@ fn data_on_a_cordoned_lost_or_deleted_node() {
 }
 
 #[test]
+fn an_unreadable_transfer_is_a_finding() {
+    for state in [json!("{broken"), json!({"phase": "OfALaterRelease"})] {
+        with_volume()
+            .put(VOLUME, annotation(transfer::ANNOTATION, &state))
+            .finds("", Cause::MoveFailed, &[transfer::ANNOTATION, "cannot be read"]);
+    }
+}
+
+#[test]
 fn a_move_is_progress_until_it_fails() {
     let mut cluster = with_volume();
     let state = |phase: &str, message: &str| {

@@ -27,6 +27,12 @@ pub const CLAIM_UID: &str = "local.trierarch.io/kept-claim-uid";
 pub const NAMESPACE_UID: &str = "local.trierarch.io/namespace-uid";
 /// The annotation by which an administrator lets a later namespace of the same name restore a kept volume.
 pub const APPROVED: &str = "local.trierarch.io/restore-approved";
+/// Internal: the annotation of a kept volume whose directory was that of a volume with the policy `Retain`.
+#[doc(hidden)]
+pub const WAS_RETAINED: &str = "local.trierarch.io/was-retained";
+/// Internal: the annotation of a kept volume whose expiry the controller has postponed.
+#[doc(hidden)]
+pub const POSTPONED: &str = "local.trierarch.io/expiry-postponed";
 /// The `status.reason` of a volume whose node has begun to remove the directory.
 pub const REMOVING_DATA: &str = "RemovingData";
 /// The reason of the event on a claim that cannot get the kept volume that it names.
@@ -78,7 +84,8 @@ pub fn is_intact(volume: &Value) -> bool {
 
 /// Returns the node that may remove a kept volume's directory early, because its disk is nearly full.
 pub fn keeper(volume: &Value) -> Option<&str> {
-    built_in_node(volume).filter(|_| is_intact(volume) && volume["status"]["phase"] == "Released")
+    let is_retained = has(&volume["metadata"]["annotations"], WAS_RETAINED) && expiry(volume).is_none();
+    built_in_node(volume).filter(|_| is_intact(volume) && volume["status"]["phase"] == "Released" && !is_retained)
 }
 
 /// Returns when a kept volume expires. Without a valid time, it does not.
@@ -116,7 +123,9 @@ pub fn time_for(snapshot: &dyn Snapshot, volume: &Value) -> Option<SignedDuratio
         // This copy from the time of provisioning outlives the class.
         str_field(&volume["spec"]["csi"]["volumeAttributes"], TIME_PARAMETER),
     ];
-    let time = settings.into_iter().find_map(parse_time).unwrap_or(DEFAULT_TIME);
+    // A setting that cannot be read may have asked for a longer time than any other.
+    let setting = settings.into_iter().find(|text| !text.is_empty());
+    let time = setting.map_or(DEFAULT_TIME, |text| parse_time(text).unwrap_or(SignedDuration::MAX));
     time.is_positive().then_some(time)
 }
 
@@ -134,7 +143,13 @@ pub fn successor(volume: &Value, until: Timestamp) -> Value {
     annotations[UNTIL] = format!("{until:.0}").into();
     annotations[CLAIM_UID] = volume["spec"]["claimRef"]["uid"].clone();
     annotations[DIRECTORY_STATE] = DIRECTORY_CREATED.into();
-    for name in [APPROVED, transfer::ANNOTATION, transfer::COMPLETED] {
+    for name in [
+        APPROVED,
+        WAS_RETAINED,
+        POSTPONED,
+        transfer::ANNOTATION,
+        transfer::COMPLETED,
+    ] {
         unset(annotations, name);
     }
     kept
@@ -190,14 +205,15 @@ pub fn explanation(why: &str) -> String {
 
 /// Returns a warning for each annotation of a volume or a class whose time cannot be parsed.
 pub(crate) fn annotation_warnings(object: &Value) -> Vec<String> {
-    let has_time = parse_time(annotation(object, TIME_ANNOTATION)).is_some();
+    let time = annotation(object, TIME_ANNOTATION);
+    let has_time = time.is_empty() || parse_time(time).is_some();
     [
         (TIME_ANNOTATION, has_time, "a duration such as 0, 90m or 7d"),
         (UNTIL, expiry(object).is_some(), "a time such as 2030-01-31T12:00:00Z"),
     ]
     .into_iter()
     .filter(|(key, is_valid, _)| !is_valid && has(&object["metadata"]["annotations"], key))
-    .map(|(key, _, form)| format!("metadata.annotations[{key}]: has no effect, because it is not {form}"))
+    .map(|(key, _, form)| format!("metadata.annotations[{key}]: kept data does not expire, because this is not {form}"))
     .collect()
 }
 

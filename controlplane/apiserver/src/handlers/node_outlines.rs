@@ -52,7 +52,7 @@ pub(crate) fn outline_of(object: &Value, node: &str) -> Value {
         Some("PersistentVolume") if volumes::built_in_node(object) == Some(node) => {
             let state = &object["metadata"]["annotations"][volumes::DIRECTORY_STATE];
             let mut annotations = json!({volumes::DIRECTORY_STATE: state});
-            for name in [kept::CLAIM_UID, backups::LAST_BACKUP] {
+            for name in [kept::CLAIM_UID, kept::UNTIL, kept::WAS_RETAINED, backups::LAST_BACKUP] {
                 if let Some(value) = object["metadata"]["annotations"].get(name) {
                     annotations[name] = value.clone();
                 }

@@ -34,6 +34,31 @@ fn pods_are_created_in_order_and_deleted_in_reverse_and_claims_are_kept() {
 }
 
 #[test]
+fn lost_pods_and_a_jump_of_the_clock_give_no_claim_to_the_garbage_collector() {
+    for policy in [json!({}), json!({"whenScaled": "Delete"})] {
+        let (world, _) = world(json!({"replicas": 2, "persistentVolumeClaimRetentionPolicy": policy}));
+        world.run_pods();
+        let claims = || Vec::from_iter(world.cluster.list(&CLAIMS).iter().map(|claim| claim.value()));
+        let before = claims();
+
+        world
+            .cluster
+            .list(&PODS)
+            .iter()
+            .for_each(|pod| world.remove(&pod.key()));
+        world.wait(365 * 86_400);
+        world.run_pods();
+
+        assert_eq!(claims(), before);
+        assert!(
+            before
+                .iter()
+                .all(|claim| claim["metadata"]["ownerReferences"].is_null())
+        );
+    }
+}
+
+#[test]
 fn a_percentage_of_unavailable_pods_is_rounded_down_to_at_least_one() {
     for (replicas, percent, serving) in [(3, "50%", 2), (5, "50%", 3), (3, "10%", 2)] {
         let strategy = json!({"type": "RollingUpdate", "rollingUpdate": {"maxUnavailable": percent}});

@@ -4,19 +4,27 @@
 //! other.
 
 use jiff::Timestamp;
-use serde_json::json;
+use serde_json::{Value, json};
 use trierarch_api::json::{at, has};
-use trierarch_api::kept::{self, APPROVED, CLAIM_UID, GONE, NAMESPACE_UID, RESTORE_FAILED, UNTIL};
+use trierarch_api::kept::{
+    self, APPROVED, CLAIM_UID, GONE, NAMESPACE_UID, POSTPONED, RESTORE_FAILED, UNTIL, WAS_RETAINED,
+};
 use trierarch_api::volumes::{DATA_REMOVED, VOLUME_PROTECTION, VOLUMES, built_in_node};
 use trierarch_api::{Object, Snapshot};
 
+use super::expiry;
 use crate::action::{Action, Plan, Report, reference};
 use crate::index::{self, Tag};
+
+/// Returns the patch of the annotations that makes a kept volume an ordinary one.
+fn no_longer_kept() -> Value {
+    json!({CLAIM_UID: null, UNTIL: null, APPROVED: null, WAS_RETAINED: null, POSTPONED: null})
+}
 
 /// Turns a kept volume whose `claimRef` an administrator has cleared into an ordinary one, so that it keeps its policy.
 pub(super) fn plan_available(volume: &Object) -> Option<Plan> {
     has(&volume.value()["metadata"]["annotations"], CLAIM_UID).then(|| {
-        let patch = json!({"metadata": {"annotations": {CLAIM_UID: null, UNTIL: null, APPROVED: null}}});
+        let patch = json!({"metadata": {"annotations": no_longer_kept()}});
         Action::merge(volume, patch).into()
     })
 }
@@ -28,9 +36,14 @@ pub(super) fn plan_bound(volume: &Object, view: &dyn Snapshot) -> Option<Plan> {
     let annotations = &value["metadata"]["annotations"];
     // The policy of a restored volume changes only now, because a node removes a released volume with this policy.
     if has(annotations, CLAIM_UID) {
+        let policy = if has(annotations, WAS_RETAINED) {
+            "Retain"
+        } else {
+            "Delete"
+        };
         let patch = json!({
-            "metadata": {"annotations": {CLAIM_UID: null, UNTIL: null, APPROVED: null}},
-            "spec": {"persistentVolumeReclaimPolicy": "Delete"},
+            "metadata": {"annotations": no_longer_kept()},
+            "spec": {"persistentVolumeReclaimPolicy": policy},
         });
         return Some(Action::merge(volume, patch).into());
     }
@@ -45,7 +58,7 @@ pub(super) fn plan_released(volume: &Object, view: &dyn Snapshot, now: Timestamp
     let value = volume.value();
     built_in_node(&value)?;
     if has(&value["metadata"]["annotations"], CLAIM_UID) {
-        return plan_kept(volume, now);
+        return plan_kept(volume, view, now);
     }
     let successor = view
         .get(&VOLUMES, "", &kept::name_for(&volume.name))
@@ -71,7 +84,7 @@ pub(super) fn plan_released(volume: &Object, view: &dyn Snapshot, now: Timestamp
     Some(action.into())
 }
 
-fn plan_kept(volume: &Object, now: Timestamp) -> Option<Plan> {
+fn plan_kept(volume: &Object, view: &dyn Snapshot, now: Timestamp) -> Option<Plan> {
     let value = volume.value();
     if !kept::is_kept(&value) {
         // The claim was deleted again before its restoration was complete.
@@ -84,14 +97,10 @@ fn plan_kept(volume: &Object, now: Timestamp) -> Option<Plan> {
     {
         return None;
     }
-    let mut plan = Plan::nothing();
-    if volume.deletion_timestamp.is_some()
-        || kept::expiry(&value).is_some_and(|until| plan.has_passed(Some(until), 0, now))
-    {
-        let patch = json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}});
-        plan.actions.push(Action::merge(volume, patch));
+    if volume.deletion_timestamp.is_some() {
+        return Some(expiry::remove(volume));
     }
-    Some(plan)
+    Some(expiry::plan(volume, view, now))
 }
 
 /// Returns the next step for an unbound claim that names a kept volume, or `None` for any other claim.

@@ -9,6 +9,7 @@ mod binding;
 mod built_in;
 mod choice;
 mod claim;
+mod expiry;
 mod kept;
 mod recycle;
 mod restored;

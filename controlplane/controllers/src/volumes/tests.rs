@@ -1,7 +1,7 @@
 //! Tests of the whole life cycle of claims and volumes.
 
 use serde_json::{Value, json};
-use trierarch_api::kept::{APPROVED, NAMESPACE_UID, TIME_ANNOTATION, name_for};
+use trierarch_api::kept::{APPROVED, NAMESPACE_UID, TIME_ANNOTATION, UNTIL, WAS_RETAINED, name_for};
 use trierarch_api::merge::json::merge;
 use trierarch_api::volumes::{BUILT_IN, CLAIM_PROTECTION, DATA_REMOVED, DIRECTORY_STATE, remover};
 
@@ -365,7 +365,7 @@ fn used_directory(world: &World) -> [ObjectKey; 2] {
 fn the_former_directory_of_a_bound_claim_is_released_and_expires() {
     let world = World::new(Volumes);
     let [claim_key, volume] = used_directory(&world);
-    let mut former = trierarch_api::kept::successor(&world.object(&volume).value(), jiff::Timestamp::UNIX_EPOCH);
+    let mut former = trierarch_api::kept::successor(&world.object(&volume).value(), world.cluster.now());
     former["metadata"]["name"] = "former".into();
     former["metadata"]["annotations"][super::claim::BOUND_BY_CONTROLLER] = "yes".into();
     former["spec"]["csi"]["volumeHandle"] = "former".into();
@@ -387,9 +387,119 @@ fn a_volume_is_released_only_after_its_transfer_has_been_undone() {
     enter("Aborting");
     world.delete(&claim_key);
     assert_eq!(world.names(&VOLUMES), volume.name);
+    enter("OfALaterRelease");
+    assert_eq!(world.names(&VOLUMES), volume.name);
+    assert!(world.take_events().contains("TransferUnreadable"));
     enter("Failed");
     let kept = world
         .object(&ObjectKey::new(VOLUMES, "", &name_for(&volume.name)))
         .value();
     assert!(!has(&kept["metadata"]["annotations"], ANNOTATION));
+}
+
+const HOUR: u64 = 3600;
+
+fn set_node_ready(world: &World, status: &str) {
+    let time = crate::events::seconds(world.cluster.now());
+    let conditions = json!([{"type": "Ready", "status": status, "lastTransitionTime": time}]);
+    world.edit(
+        &ObjectKey::new(NODES, "", "n1"),
+        json!({"status": {"conditions": conditions}}),
+    );
+}
+
+/// Lets the hours pass one by one. Returns after how many the data is removed, if that happens within 100.
+fn hours_until_removal(world: &World, kept: &ObjectKey) -> Option<u64> {
+    (0..100).find(|_| {
+        let is_removed = remover(&world.object(kept).value()).is_some();
+        world.wait(HOUR);
+        is_removed
+    })
+}
+
+#[test]
+fn the_time_of_a_kept_volume_counts_from_the_return_of_its_node() {
+    for hours_away in [1, 23, 24, 72] {
+        let world = World::new(Volumes);
+        let [_, kept] = use_and_delete(&world, json!({}));
+
+        set_node_ready(&world, "Unknown");
+        (0..hours_away).for_each(|_| world.wait(HOUR));
+        set_node_ready(&world, "True");
+
+        assert_eq!(hours_until_removal(&world, &kept), Some(24), "{hours_away}");
+        assert!(world.take_events().contains("ExpiryPostponed"));
+    }
+}
+
+#[test]
+fn kept_data_expires_on_a_node_that_keeps_restarting() {
+    let world = World::new(Volumes);
+    let [_, kept] = use_and_delete(&world, json!({}));
+
+    for _ in 0..48 {
+        world.wait(HOUR);
+        set_node_ready(&world, "True");
+    }
+    assert_eq!(hours_until_removal(&world, &kept), Some(0));
+}
+
+/// The controller sees the same after a restore of an old backup of the store.
+#[test]
+fn a_jump_of_the_clock_starts_the_time_of_a_kept_volume_again() {
+    let world = World::new(Volumes);
+    let [_, kept] = use_and_delete(&world, json!({}));
+
+    world.wait(1000 * HOUR);
+    world.wait(1000 * HOUR);
+    assert_eq!(hours_until_removal(&world, &kept), Some(24));
+}
+
+#[test]
+fn data_with_an_unreadable_time_does_not_expire() {
+    let world = World::new(Volumes);
+    let [_, kept] = use_and_delete(
+        &world,
+        json!({"metadata": {"annotations": {TIME_ANNOTATION: "a month"}}}),
+    );
+    assert_eq!(hours_until_removal(&world, &kept), None);
+
+    for until in ["", "tomorrow"] {
+        world.edit(&kept, json!({"metadata": {"annotations": {UNTIL: until}}}));
+        assert_eq!(hours_until_removal(&world, &kept), None);
+    }
+}
+
+#[test]
+fn a_restored_directory_of_a_retained_volume_is_retained_again() {
+    let world = World::new(Volumes);
+    let [_, kept] = use_and_delete(&world, json!({}));
+    world.edit(&kept, json!({"metadata": {"annotations": {WAS_RETAINED: "true"}}}));
+
+    world.delete(&restore(&world, "a", &kept));
+    assert_eq!(hours_until_removal(&world, &kept), None);
+}
+
+#[test]
+fn an_ephemeral_volume_does_not_take_over_an_existing_claim_of_its_name() {
+    let world = World::new(Volumes);
+    let existing = claim(&world, "p-v", json!({}));
+
+    let mut pod = template("Always");
+    let source = json!({"volumeClaimTemplate": {"spec": world.object(&existing).value()["spec"]}});
+    pod["spec"]["volumes"] = json!([{"name": "v", "ephemeral": source}]);
+    world.put("v1 Pod p", pod);
+
+    assert!(world.object(&existing).owner_references.is_empty());
+}
+
+#[test]
+fn the_directory_of_a_bound_claim_survives_a_missing_node_and_class_and_any_time() {
+    let world = World::new(Volumes);
+    let [_, volume] = used_directory(&world);
+
+    world.remove(&ObjectKey::new(NODES, "", "n1"));
+    world.remove(&ObjectKey::new(CLASSES, "", "c"));
+    world.wait(10_000 * HOUR);
+    assert_eq!(world.status(&volume)["phase"], "Bound");
 }

@@ -40,7 +40,8 @@ pub(super) fn plan(volume: &Object, view: &dyn Snapshot, now: Timestamp) -> Plan
     };
     // The transfer first ends or undoes its work, which needs this volume.
     if phase != "Bound" && trierarch_api::transfer::is_under_way(&value) {
-        return Plan::nothing();
+        let report = |message| Report::warning(volume, "TransferUnreadable", message).into();
+        return trierarch_api::transfer::unreadable(&value).map_or_else(Plan::nothing, report);
     }
     let keeping = match phase {
         "Available" => kept::plan_available(volume),

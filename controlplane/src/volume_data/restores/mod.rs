@@ -15,9 +15,10 @@ use std::time::Duration;
 use anyhow::Context as _;
 use serde_json::json;
 use trierarch_api::backups::{Contents, RESTORES, RestoreRequest, RestoreSpec, RestoreStatus, restore_name};
+use trierarch_api::json::at;
 use trierarch_api::kept::namespace_uid;
 use trierarch_api::snapshot::Change;
-use trierarch_api::transfer::{Phase, Transfer};
+use trierarch_api::transfer::{self, Phase, Transfer};
 use trierarch_api::volumes::{CLAIMS, VOLUMES};
 use trierarch_api::{ApiError, ObjectKey, Reason, Snapshot};
 use trierarch_apiserver::User;
@@ -151,16 +152,27 @@ fn status_in(view: &dyn Snapshot, namespace: &str, name: &str) -> Result<Restore
 
 /// Returns the names of the backups that unfinished restores need, which must not be deleted.
 pub(super) fn needed_backups(services: &Services) -> BTreeSet<String> {
-    let view = services.server.snapshot();
+    needed_in(&services.server.snapshot())
+}
+
+fn needed_in(view: &dyn Snapshot) -> BTreeSet<String> {
     let mut needed = BTreeSet::new();
     for restore in view.list(&RESTORES, None) {
-        if !state::is_finished(&restore, &view) {
-            needed.insert(RestoreSpec::of(&restore).backup);
+        if !state::is_finished(&restore, view) {
+            needed.insert(at(&restore.value(), "/spec/backup").to_owned());
         }
     }
     // A transfer continues even if its Restore is deleted.
     for volume in view.list(&VOLUMES, None) {
         let volume = volume.value();
+        if transfer::unreadable(&volume).is_some() {
+            // Any string in the annotation may be the name of its backup.
+            needed.extend(
+                state::annotation(&volume, transfer::ANNOTATION)
+                    .split('"')
+                    .map(str::to_owned),
+            );
+        }
         let running = Transfer::of(&volume)
             .filter(|transfer| transfer.phase != Phase::Failed && volume["status"]["phase"] != "Released");
         needed.extend(running.and_then(|transfer| transfer.source).map(|source| source.backup));

@@ -35,6 +35,15 @@ fn if_unchanged(restore: &Object) -> DeleteOptions {
 }
 
 pub(super) fn plan(restore: &Object, view: &dyn Snapshot, now: Timestamp, choose_node: ChooseNode<'_>) -> Plan {
+    if let Err(problem) = state::check_readable(restore) {
+        return Report::warning(
+            restore,
+            "RestoreUnreadable",
+            format!("The restore waits, because {problem}"),
+        )
+        .into();
+    }
+
     let delete = || {
         Plan::from(Action::Delete {
             key: restore.key(),

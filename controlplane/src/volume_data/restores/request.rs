@@ -64,6 +64,9 @@ pub(super) fn decide(
         .filter(|_| contents.backup.namespace == spec.namespace);
     let name = restore_name(&spec.target, &spec.backup, &spec.namespace_uid);
     let earlier = view.get(&RESTORES, "", &name);
+    if let Some(Err(problem)) = earlier.as_deref().map(state::check_readable) {
+        bail!("the Restore {name} cannot be continued, because {problem}");
+    }
     let (states, displaced) = match &earlier {
         Some(earlier) => (state::of(earlier, view), None),
         None => (Vec::new(), make_room(view, &spec)?),
@@ -206,6 +209,9 @@ fn overwrites(
         }
         for claim in group.intersection(claims) {
             let (uid, volume, _) = &bound[claim];
+            if let Some(problem) = trierarch_api::transfer::unreadable(&volume.value()) {
+                bail!("the claim {claim} cannot be overwritten, because {problem}");
+            }
             ensure!(
                 !state::is_busy(&volume.value()),
                 "the claim {claim} is being moved or restored: wait until that has ended"

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use trierarch_api::backups::{
-    ClaimProgress, Overwrite, PROVISIONED_FOR, RestoreRecord, RestoreSpec, RestoredClaim, restore_of,
+    ClaimProgress, Overwrite, PROVISIONED_FOR, RestoreRecord, RestoreSpec, RestoredClaim, read_part, restore_of,
 };
 use trierarch_api::json::{at, str_field};
-use trierarch_api::transfer::{COMPLETED, DIRECTORY_RESTORING, Phase, Transfer};
+use trierarch_api::transfer::{COMPLETED, DIRECTORY_RESTORING, Phase, Transfer, unreadable};
 use trierarch_api::volumes::{CLAIMS, DIRECTORY_STATE, VOLUMES};
 use trierarch_api::{Object, Snapshot};
 
@@ -86,11 +86,18 @@ pub(super) fn volume_of(claim: &Object, view: &dyn Snapshot) -> Option<Arc<Objec
 /// Whether a volume has a transfer that a new one must not replace.
 pub(super) fn is_busy(volume: &Value) -> bool {
     annotation(volume, DIRECTORY_STATE) == DIRECTORY_RESTORING
+        || unreadable(volume).is_some()
         || Transfer::of(volume).is_some_and(|transfer| transfer.phase != Phase::Failed)
 }
 
+/// Fails if the spec or the status of a Restore cannot be read, so that the states of its claims are unknown.
+pub(super) fn check_readable(restore: &Object) -> Result<(), String> {
+    read_part::<RestoreSpec>(&restore.value(), "spec")?;
+    read_part::<RestoreRecord>(&restore.value(), "status").map(drop)
+}
+
 pub(super) fn is_finished(restore: &Object, view: &dyn Snapshot) -> bool {
-    of(restore, view).iter().all(|(_, state)| state.result().is_some())
+    check_readable(restore).is_ok() && of(restore, view).iter().all(|(_, state)| state.result().is_some())
 }
 
 /// Returns the claims of a Restore with their states.
@@ -126,6 +133,17 @@ pub(super) fn of(restore: &Object, view: &dyn Snapshot) -> Vec<(RestoredClaim, S
     states
 }
 
+/// Returns a volume's transfer. One that cannot be read counts as the running transfer `id`, with the error as its step.
+fn transfer_of(volume: &Value, id: &str) -> Option<Transfer> {
+    Transfer::of(volume).or_else(|| {
+        let mut unknown = Transfer::default();
+        unknown.message = unreadable(volume)?;
+        unknown.id = id.to_owned();
+        unknown.phase = Phase::Stopping;
+        Some(unknown)
+    })
+}
+
 fn of_new_claim(restore: &str, claim: Arc<Object>, view: &dyn Snapshot) -> State {
     let failed = |why: &str| State::Failed(format!("{why}: delete the claim, and restore it again"));
     let value = claim.value();
@@ -145,7 +163,7 @@ fn of_new_claim(restore: &str, claim: Arc<Object>, view: &dyn Snapshot) -> State
     if annotation(&volume.value(), DIRECTORY_STATE) != DIRECTORY_RESTORING {
         return State::Complete;
     }
-    match Transfer::of(&volume.value()) {
+    match transfer_of(&volume.value(), "") {
         Some(transfer) => State::Running(volume, Box::new(transfer)),
         None => failed("the transfer of the claim's volume was removed"),
     }
@@ -162,7 +180,7 @@ fn of_overwrite(overwrite: &Overwrite, claim: Option<&Object>, view: &dyn Snapsh
     }
     let has_claim = value["spec"]["claimRef"]["uid"] == overwrite.claim_uid
         && claim.is_some_and(|claim| claim.uid.0 == overwrite.claim_uid && claim.deletion_timestamp.is_none());
-    match Transfer::of(&value).filter(|transfer| transfer.id == overwrite.transfer) {
+    match transfer_of(&value, &overwrite.transfer).filter(|transfer| transfer.id == overwrite.transfer) {
         Some(transfer) if transfer.phase == Phase::Failed => {
             State::Failed(format!("the data was not replaced: {}", transfer.message))
         }

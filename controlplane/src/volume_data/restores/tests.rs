@@ -272,3 +272,42 @@ fn the_claims_of_each_pod_of_a_stateful_set_are_a_group() {
     let names = Vec::from_iter(groups.into_iter().map(|group| Vec::from_iter(group).join(",")));
     assert_eq!(names, ["data-db-0,wal-db-0", "data-db-1,wal-db-1", "other"]);
 }
+
+#[test]
+fn an_unreadable_transfer_is_not_replaced_and_keeps_its_backup() {
+    let world = World::new();
+    world.bind("a", "n1");
+    let name = world.request("monday", json!({"overwrite": ["a"]}));
+
+    let newer = json!({"phase": "OfALaterRelease", "source": {"backup": "sunday"}});
+    world.annotate("a", json!({ANNOTATION: newer.to_string()}));
+    world.wait(7200);
+
+    assert_eq!(world.transfer("a"), None);
+    assert_eq!(world.outcomes(&name), [(false, false)]);
+    assert!(needed_in(&world.cluster.view()).contains("sunday"));
+    let refusal = world.decide("tuesday", json!({"overwrite": ["a"]})).err().unwrap();
+    assert!(refusal.to_string().contains("cannot be read"), "{refusal}");
+}
+
+#[test]
+fn an_unreadable_restore_stays_and_keeps_its_backup() {
+    let world = World::new();
+    let key = ObjectKey::new(RESTORES, "", world.request("monday", json!({"claims": ["a"]})).as_str());
+    world
+        .cluster
+        .change(&key, |restore| restore["spec"]["requestTime"] = "noon".into());
+
+    world.settle();
+    world.wait(7200);
+    assert!(needed_in(&world.cluster.view()).contains("monday"));
+}
+
+#[test]
+fn a_request_without_names_overwrites_nothing() {
+    let world = World::new();
+    world.bind("a", "n1");
+
+    assert!(world.decide("monday", json!({"overwrite": [""]})).is_err());
+    assert_eq!(world.decide("monday", json!({})).unwrap().spec.claims, []);
+}

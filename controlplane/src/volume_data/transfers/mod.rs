@@ -86,7 +86,7 @@ impl Controller for Transfers {
         transferred.map(|volume| volume.key()).collect()
     }
 
-    fn wake(&self, change: &Change, _view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         if change.resource != VOLUMES {
             return;
         }
@@ -94,6 +94,9 @@ impl Controller for Transfers {
             if let Some(transfer) = Transfer::of(&volume.value()) {
                 keys.push(volume.key());
                 keys.extend(transfer.volumes.iter().map(|name| volume_key(name)));
+            } else if trierarch_api::transfer::unreadable(&volume.value()).is_some() {
+                // It is unknown which other volumes wait for this one.
+                keys.extend(self.all(view));
             }
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use trierarch_api::backups::{LAST_BACKUP, LastBackup};
-use trierarch_api::json::{at, has, or};
+use trierarch_api::json::{at, has, or, unset};
 use trierarch_api::transfer::{self, ANNOTATION, COMPLETED, Phase, Transfer};
 use trierarch_api::volumes::{
     CLAIMS, DIRECTORY_CREATED, DIRECTORY_PENDING, DIRECTORY_STATE, SELECTED_NODE, VOLUMES, built_in_node, size,
@@ -123,10 +123,11 @@ pub(super) fn next(view: &dyn Snapshot, id: &str, reached: &Reached, now: Timest
         return fill(member, reached);
     }
     let group = Group { view, members, now };
-    if group
-        .members
-        .iter()
-        .all(|member| member.transfer.phase == Phase::Failed)
+    if group.has_unreadable_volume()
+        || group
+            .members
+            .iter()
+            .all(|member| member.transfer.phase == Phase::Failed)
     {
         Step::Idle
     } else if group.find(&[Phase::Switched]).is_some() {
@@ -344,7 +345,7 @@ impl Member {
             &self.transfer.former_node,
             &self.transfer.former_handle,
         );
-        // The policy `Retain` is about the claim's data, not about a directory that it has left.
+        // After a move, the directory is only a second copy, which expires even with the policy `Retain`.
         former["spec"]["persistentVolumeReclaimPolicy"] = "Delete".into();
         former["status"]["phase"] = "Bound".into();
         let mut time = kept::time_for(view, &former).unwrap_or_default();
@@ -353,6 +354,15 @@ impl Member {
         }
         let mut kept = kept::successor(&former, now.checked_add(time).unwrap_or(Timestamp::MAX));
         kept["metadata"]["name"] = transfer::kept_name(&self.volume.name, &self.transfer.id).into();
+
+        if self.value["spec"]["persistentVolumeReclaimPolicy"] == "Retain" {
+            let annotations = &mut kept["metadata"]["annotations"];
+            annotations[kept::WAS_RETAINED] = "true".into();
+            // The data that a restore has replaced may exist nowhere else.
+            if self.transfer.source.is_some() {
+                unset(annotations, kept::UNTIL);
+            }
+        }
         kept
     }
 }
@@ -373,6 +383,14 @@ impl Group<'_> {
             .iter()
             .map(|member| member.claim_name().to_owned())
             .collect()
+    }
+
+    /// Returns whether the phase of a volume is unknown. It may have been switched, so the others must not be undone.
+    fn has_unreadable_volume(&self) -> bool {
+        let names = self.members.iter().flat_map(|member| &member.transfer.volumes);
+        names
+            .filter_map(|name| self.view.get(&VOLUMES, "", name))
+            .any(|volume| transfer::unreadable(&volume.value()).is_some())
     }
 
     fn is_move(&self) -> bool {
@@ -673,7 +691,9 @@ fn check_movable(view: &dyn Snapshot, namespace: &str, claims: &[String]) -> Res
         let volume = users::bound_volume(view, namespace, name)
             .map(|volume| volume.value())
             .unwrap_or_default();
-        if claim.is_some_and(|claim| claim.controller().is_some_and(|owner| owner.kind == "Pod")) {
+        if let Some(problem) = transfer::unreadable(&volume) {
+            return Err(problem);
+        } else if claim.is_some_and(|claim| claim.controller().is_some_and(|owner| owner.kind == "Pod")) {
             return Err(format!(
                 "the claim {name} belongs to a pod and is deleted with it, so it cannot be moved"
             ));

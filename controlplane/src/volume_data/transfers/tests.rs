@@ -469,3 +469,62 @@ fn entries_that_were_not_copied_are_reported_on_their_claim() {
     assert!(reports[0].warning && reports[0].about["name"] == "b");
     assert_eq!(reports[0].message, "The move t did not copy these entries: null");
 }
+
+#[test]
+fn overwritten_data_of_a_retained_volume_neither_expires_nor_yields_to_disk_pressure() {
+    for is_move in [true, false] {
+        let mut world = World::new();
+        world.edit(
+            VOLUMES,
+            "a",
+            &json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}),
+        );
+        if is_move {
+            world.request("a", json!({}));
+        } else {
+            world.request_overwrite();
+        }
+        assert_eq!(world.finish(), None);
+
+        let name = transfer::kept_name("a", "t");
+        world.edit(VOLUMES, &name, &json!({"status": {"phase": "Released"}}));
+        assert_eq!(kept::expiry(&world.volume(&name)).is_some(), is_move);
+        assert_eq!(kept::keeper(&world.volume(&name)).is_some(), is_move);
+    }
+}
+
+#[test]
+fn a_transfer_is_not_undone_while_one_of_its_volumes_cannot_be_read() {
+    let mut world = World::new();
+    world.request("a", json!({}));
+    assert!((0..20).any(|_| world.step() && world.switched() == 1));
+
+    world.request("a", json!({"phase": "OfALaterRelease"}));
+    world.reached = Reached::Nothing;
+    assert!(!world.step());
+    assert!(transfer::holds_pods(&world.volume("a")) && transfer::is_under_way(&world.volume("a")));
+}
+
+#[test]
+fn a_move_does_not_take_along_a_volume_that_cannot_be_read() {
+    let mut world = World::new();
+    world.request("b", json!({"phase": "OfALaterRelease"}));
+    world.request("a", json!({}));
+    assert!(world.finish().unwrap().contains("of the volume b cannot be read"));
+}
+
+#[test]
+fn unreadable_annotations_are_refused_and_stored_ones_can_be_removed() {
+    let world = World::new();
+    let accepts = |key: &str, value: Option<&str>| {
+        world.is_valid(&volume_key("a"), &json!({"metadata": {"annotations": {key: value}}}))
+    };
+    for key in [ANNOTATION, DIRECTORY_STATE, LAST_BACKUP] {
+        assert!(!accepts(key, Some("")) && !accepts(key, Some("{broken")), "{key}");
+    }
+    assert!(!accepts(ANNOTATION, Some(r#"{"id": "t", "phase": "OfALaterRelease"}"#)));
+
+    world.request("a", json!({"phase": "OfALaterRelease"}));
+    assert!(accepts("other", Some("value")) && accepts(ANNOTATION, None));
+    assert!(!accepts(ANNOTATION, Some(r#"{"id": "new"}"#)));
+}

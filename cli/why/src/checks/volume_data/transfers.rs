@@ -29,6 +29,11 @@ pub(crate) fn is_awaited(problem: &str) -> bool {
 /// Checks the transfer of a bound claim.
 pub(crate) fn check(view: &View<'_>, claim: &Item) -> Option<Finding> {
     let volume = volume_of(view, claim)?;
+    if let Some(problem) = transfer::unreadable(volume.json()) {
+        let finding = Finding::new(Cause::MoveFailed, claim.reference(), problem);
+        return Some(finding.because("Until then, its pods are not scheduled, and it is neither backed up nor moved."));
+    }
+
     let transfer = Transfer::of(volume.json())?;
     let operation = if transfer.source.is_some() { "restore" } else { "move" };
     if transfer.phase != Phase::Failed {

@@ -61,6 +61,13 @@ pub const LAST_BACKUP: &str = "backup.trierarch.io/last-backup";
 /// The label or annotation that leaves an object out of backups if it is `true`.
 pub const EXCLUDE: &str = "backup.trierarch.io/exclude";
 
+/// Internal: the fields of a BackupSchedule's spec that say how many backups are kept.
+#[doc(hidden)]
+pub const KEEP_FIELDS: [&str; 4] = ["keepLast", "keepDaily", "keepWeekly", "keepMonthly"];
+/// Internal: the values of [`KEEP_FIELDS`] for a schedule that sets none of them.
+#[doc(hidden)]
+pub const KEEP_DEFAULT: [u32; 4] = [3, 7, 4, 0];
+
 pub const ALL_PATH: &str = "/trierarch/v1/backups";
 pub const TARGETS_PATH: &str = "/trierarch/v1/backuptargets";
 
@@ -72,6 +79,18 @@ pub fn path(namespace: &str) -> String {
 /// Returns the route of a restore into a namespace.
 pub fn restore_path(namespace: &str, restore: &str) -> String {
     format!("/trierarch/v1/namespaces/{namespace}/restores/{restore}")
+}
+
+/// Internal: decodes the `spec` or the `status` of an object of these kinds. Only a missing one gives the default.
+///
+/// # Errors
+/// Returns a message for users if the part is damaged, or has the form of a later release.
+#[doc(hidden)]
+pub fn read_part<T: serde::de::DeserializeOwned + Default>(object: &Value, part: &str) -> Result<T, String> {
+    let decoded = Option::<T>::deserialize(&object[part]).map(Option::unwrap_or_default);
+    decoded.map_err(|error| {
+        format!("its {part} cannot be read ({error}): upgrade Trierarch if a later release wrote it, or correct it")
+    })
 }
 
 /// Where backups are stored.
@@ -121,6 +140,17 @@ pub struct ScheduleSpec {
     pub keep_daily: u32,
     pub keep_weekly: u32,
     pub keep_monthly: u32,
+}
+
+impl ScheduleSpec {
+    /// Internal: returns the values of [`KEEP_FIELDS`] that are in effect.
+    #[doc(hidden)]
+    pub fn retention(&self) -> [u32; 4] {
+        match [self.keep_last, self.keep_daily, self.keep_weekly, self.keep_monthly] {
+            [0, 0, 0, 0] => KEEP_DEFAULT,
+            counts => counts,
+        }
+    }
 }
 
 /// The results of a schedule.

@@ -1,10 +1,9 @@
 //! Decides whether a BackupSchedule is failing or overdue, for `health`, `why` and the UI.
 
 use jiff::{SignedDuration, Timestamp};
-use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::{LAST_BACKUP, LastBackup, ScheduleSpec, ScheduleStatus};
+use super::{LAST_BACKUP, LastBackup, ScheduleSpec, ScheduleStatus, read_part};
 use crate::values::json::at;
 use crate::values::{age, schedule};
 
@@ -39,8 +38,12 @@ pub struct Assessment {
 impl Assessment {
     /// Assesses a BackupSchedule. It becomes overdue even if no leader writes its status.
     pub fn of(object: &Value, now: Timestamp) -> Self {
-        let spec = ScheduleSpec::deserialize(&object["spec"]).unwrap_or_default();
-        let status = ScheduleStatus::deserialize(&object["status"]).unwrap_or_default();
+        let spec = read_part::<ScheduleSpec>(object, "spec");
+        let status = read_part::<ScheduleStatus>(object, "status");
+        let unreadable = spec.as_ref().err().or(status.as_ref().err()).cloned();
+        let spec = spec.unwrap_or_default();
+        let status = status.unwrap_or_default();
+
         let due = status.due_time.or_else(|| {
             let created = at(object, "/metadata/creationTimestamp").parse::<Timestamp>().ok();
             let since = status.last_success_time.or(created)?;
@@ -52,7 +55,9 @@ impl Assessment {
         });
         let is_late_by = |delay: SignedDuration| due.is_some_and(|due| now.duration_since(due) > delay);
         let overdue = |why: &str| (State::Overdue, Some(format!("its backup is overdue, and {why}")));
-        let (state, problem) = if spec.suspend {
+        let (state, problem) = if unreadable.is_some() {
+            (State::Failing, unreadable)
+        } else if spec.suspend {
             (State::Suspended, None)
         } else if !status.error.is_empty() {
             (

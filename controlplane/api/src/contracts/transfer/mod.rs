@@ -88,7 +88,13 @@ pub struct Transfer {
 impl Transfer {
     /// Returns the transfer of a PersistentVolume, if it has a valid one.
     pub fn of(volume: &Value) -> Option<Self> {
-        serde_json::from_str(volume["metadata"]["annotations"][ANNOTATION].as_str()?).ok()
+        Self::read(volume).ok().flatten()
+    }
+
+    /// Fails if the annotation is damaged, or has a phase of a later release.
+    pub(crate) fn read(volume: &Value) -> serde_json::Result<Option<Self>> {
+        let text = volume["metadata"]["annotations"][ANNOTATION].as_str();
+        text.map(serde_json::from_str).transpose()
     }
 
     /// Returns the transfer of a PersistentVolume, unless it has failed.
@@ -100,6 +106,19 @@ impl Transfer {
     pub fn to_annotation(&self) -> String {
         json!(self).to_string()
     }
+}
+
+/// Internal: returns an error message if a built-in volume has a transfer that cannot be read. Such a transfer may be in
+/// any phase, so nothing may act on the volume's data.
+#[doc(hidden)]
+pub fn unreadable(volume: &Value) -> Option<String> {
+    built_in_node(volume)?;
+    let error = Transfer::read(volume).err()?;
+    Some(format!(
+        "the annotation {ANNOTATION} of the volume {} cannot be read ({error}): upgrade Trierarch if a later release \
+         wrote it, or else correct or remove it",
+        at(volume, "/metadata/name")
+    ))
 }
 
 /// Returns whether a text is valid as [`Transfer::id`].
@@ -117,15 +136,14 @@ pub fn is_restoring(volume: &Value) -> bool {
 
 /// Returns whether the pods of a volume must not be scheduled.
 pub fn holds_pods(volume: &Value) -> bool {
-    Transfer::of(volume).is_some_and(|transfer| transfer.phase == Phase::Stopping)
+    Transfer::of(volume).is_some_and(|transfer| transfer.phase == Phase::Stopping) || unreadable(volume).is_some()
 }
 
 /// Returns whether a volume's annotation is the only record of a second directory or a seal. Neither the annotation nor
 /// the volume may be removed then.
 pub fn is_under_way(volume: &Value) -> bool {
-    built_in_node(volume).is_some()
-        && !is_restoring(volume)
-        && Transfer::active(volume).is_some_and(|transfer| transfer.phase != Phase::Requested)
+    let has_begun = Transfer::active(volume).is_some_and(|transfer| transfer.phase != Phase::Requested);
+    built_in_node(volume).is_some() && !is_restoring(volume) && (has_begun || unreadable(volume).is_some())
 }
 
 /// Returns the name of the directory that a move or an overwrite gives a volume.
@@ -157,6 +175,13 @@ pub(crate) fn check_update(new: &Value, old: &Value) -> Result<Option<Value>, &'
     const ONLY_SWITCH: &str = "only the switch to the new directory may set the phase Switched";
     const UNDER_WAY: &str = "a move or restore is under way: wait for it, or run trierarch move --cancel";
     let after = Transfer::of(new);
+    // A client of release 1.0 takes an unreadable transfer for none, and would replace it.
+    if unreadable(old).is_some() && after.as_ref().is_some_and(|after| after.phase == Phase::Requested) {
+        return Err(
+            "the present value cannot be read, and may be a running move or restore: correct or remove it first",
+        );
+    }
+
     let is_switched = after.as_ref().is_some_and(|after| after.phase == Phase::Switched);
     let Some(before) = Transfer::of(old).filter(|_| is_under_way(old)) else {
         let is_unchanged = after == Transfer::of(old);

@@ -7,6 +7,7 @@ pub(super) mod source;
 #[cfg(test)]
 mod tests;
 mod volume;
+mod volume_annotations;
 
 use serde_json::{Value, json};
 
@@ -71,6 +72,7 @@ const VOLUME: Rules = Rules {
     default: |volume| super::resource_names::round_up(volume, "spec", &["capacity"]),
     prepare_status: volume::prepare_status,
     validate: volume::validate,
+    validate_create: volume_annotations::validate_create,
     validate_update: volume::validate_update,
     warnings: volume::warnings,
     warns_on_every_update: true,

@@ -188,6 +188,7 @@ pub(super) fn check_optional_name(name: Field<'_, '_>, problems: &mut Problems) 
 }
 
 pub(super) fn validate_update(new: &Value, old: &Value, problems: &mut Problems) {
+    super::volume_annotations::validate_update(new, old, problems);
     let switched = crate::transfer::check_update(new, old).unwrap_or_else(|why| {
         problems.forbidden(
             &Path::new("metadata.annotations").child(crate::transfer::ANNOTATION),
