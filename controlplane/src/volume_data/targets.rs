@@ -8,7 +8,10 @@ use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::json;
-use trierarch_api::backups::{CA_KEY, PASSWORD_KEY, S3_KEYS, SECRET_NAMESPACE, TARGETS, TargetSpec, TargetStatus};
+use trierarch_api::backups::{
+    CA_KEY, PASSWORD_KEY, S3_KEYS, SECRET_NAMESPACE, TARGETS, TargetSpec, TargetStatus, read_part,
+};
+use trierarch_api::json::{at, texts};
 use trierarch_api::{ApiError, GroupResource, Object, Reason, Snapshot, Subresource};
 use trierarch_apiserver::local::Patch;
 use trierarch_backup::restic::{Repository, Restic};
@@ -23,6 +26,8 @@ pub(super) struct Target {
     object: Arc<Object>,
     pub(super) spec: TargetSpec,
     status: TargetStatus,
+    /// Why the spec or the status cannot be read. Such a target is listed, but each use of it fails.
+    unreadable: Option<String>,
 }
 
 /// Removes the locations of targets from messages, for users who may not read the targets. The default removes nothing.
@@ -32,13 +37,26 @@ pub(super) struct Redactor {
 }
 
 impl Target {
-    /// Returns `None` if the spec is invalid, because the default spec would be open to all namespaces.
-    fn parse(object: Arc<Object>) -> Option<Self> {
-        Some(Self {
-            spec: serde_json::from_slice(object.spec_json()).ok()?,
-            status: serde_json::from_slice(object.status_json()).unwrap_or_default(),
+    fn parse(object: Arc<Object>) -> Self {
+        let value = object.value();
+        let spec = read_part::<TargetSpec>(&value, "spec");
+        let status = read_part::<TargetStatus>(&value, "status");
+        let unreadable = spec.as_ref().err().or(status.as_ref().err()).cloned();
+
+        // The location and the Secret of an unreadable target must stay hidden too.
+        let spec = spec.unwrap_or_else(|_reported| {
+            let mut known = TargetSpec::default();
+            known.location = at(&value, "/spec/location").to_owned();
+            known.secret_name = at(&value, "/spec/secretName").to_owned();
+            known.namespaces = texts(&value["spec"], "namespaces").map(str::to_owned).collect();
+            known
+        });
+        Self {
             object,
-        })
+            spec,
+            status: status.unwrap_or_default(),
+            unreadable,
+        }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -60,6 +78,10 @@ impl Target {
 
     fn repository(&self, view: &dyn Snapshot) -> anyhow::Result<Repository> {
         let name = self.name();
+        if let Some(problem) = &self.unreadable {
+            bail!("backup target {name} cannot be used, because {problem}");
+        }
+
         let secret = view
             .get(&SECRETS, SECRET_NAMESPACE, &self.spec.secret_name)
             .with_context(|| format!("the Secret of backup target {name} is missing or cannot be decrypted"))?
@@ -83,7 +105,8 @@ impl Target {
     async fn record(&self, services: &Services, id: &str, error: String) -> Result<(), ApiError> {
         let mut status = TargetStatus::default();
         (status.repository_id, status.location, status.error) = (id.to_owned(), self.spec.location.clone(), error);
-        if status == self.status {
+        // An unreadable status may hold the ID of the repository.
+        if status == self.status || self.unreadable.is_some() {
             return Ok(());
         }
         let mut patch = json!({"metadata": {"uid": self.object.uid.0}, "status": status});
@@ -150,10 +173,7 @@ fn revealing_parts(location: &str) -> Vec<String> {
 }
 
 fn all(view: &dyn Snapshot) -> Vec<Target> {
-    view.list(&TARGETS, None)
-        .into_iter()
-        .filter_map(Target::parse)
-        .collect()
+    view.list(&TARGETS, None).into_iter().map(Target::parse).collect()
 }
 
 /// Returns the names of the targets' Secrets.
@@ -162,7 +182,7 @@ pub(super) fn secret_names(view: &dyn Snapshot) -> Vec<String> {
 }
 
 fn get(view: &dyn Snapshot, name: &str) -> anyhow::Result<Target> {
-    let target = view.get(&TARGETS, "", name).and_then(Target::parse);
+    let target = view.get(&TARGETS, "", name).map(Target::parse);
     target.with_context(|| format!("backup target {name} does not exist"))
 }
 
@@ -291,6 +311,27 @@ mod tests {
         ] {
             assert_eq!(redactor.redact(text), expected);
             assert_eq!(Redactor::default().redact(text), text);
+        }
+    }
+
+    #[test]
+    fn an_unreadable_target_is_an_error_and_not_a_missing_or_new_one() {
+        for (part, field) in [("spec", "backupsPerNamespaceMax"), ("status", "repositoryId")] {
+            let cluster = trierarch_controllers::fake::FakeCluster::new();
+            cluster.define(trierarch_api::backups::installation().remove(0));
+            let mut target = json!({"apiVersion": "backup.trierarch.io/v1", "kind": "BackupTarget"});
+            target["metadata"] = json!({"name": "nas"});
+            target["spec"] = json!({"location": "/nas", "secretName": "password"});
+            target[part][field] = json!(-1);
+            cluster.add(target);
+
+            let view = cluster.view();
+            let error = choose(&view, "shop", "").unwrap().repository(&view).err().unwrap();
+            assert!(
+                error.to_string().contains(&format!("its {part} cannot be read")),
+                "{error}"
+            );
+            assert_eq!(secret_names(&view), ["password"]);
         }
     }
 }

@@ -13,8 +13,6 @@ pub(super) const OURS: &str = "trierarch";
 pub(super) const DURATION_MAX: SignedDuration = SignedDuration::from_hours(24);
 /// The age at which an incomplete backup cannot be running any more, even on a master whose clock is a day behind.
 const ABANDONED_AFTER: SignedDuration = SignedDuration::from_hours(48);
-/// The last, daily, weekly and monthly backups that are kept for a schedule that sets none of these numbers.
-const KEEP_DEFAULT: [u32; 4] = [3, 7, 4, 0];
 
 pub(super) fn new_name(now: Timestamp, random: u16) -> String {
     format!("{}-{random:04x}", now.strftime("%Y%m%d-%H%M%S"))
@@ -111,10 +109,7 @@ pub(super) fn abandoned(snapshots: &[Snapshot], now: Timestamp) -> Vec<String> {
 /// a backup do not count. `backups` are sorted, oldest first.
 pub(super) fn expired(backups: &[Backup], newest: &Backup, spec: &ScheduleSpec) -> Vec<Backup> {
     let zone = trierarch_api::schedule::zone(spec.time_zone.as_deref()).unwrap_or(TimeZone::UTC);
-    let mut counts = [spec.keep_last, spec.keep_daily, spec.keep_weekly, spec.keep_monthly];
-    if counts == [0; 4] {
-        counts = KEEP_DEFAULT;
-    }
+    let counts = spec.retention();
     let older = backups.iter().rev().filter(|backup| {
         !backup.schedule.is_empty()
             && backup.schedule == newest.schedule
@@ -207,5 +202,17 @@ mod tests {
                 .collect();
             assert_eq!(names, expected, "{counts:?}");
         }
+    }
+
+    #[test]
+    fn a_jump_of_the_clock_expires_no_more_than_one_more_backup_would() {
+        let mut all = ["06-01T00", "06-02T00", "06-03T00", "06-04T00", "06-05T00"].map(backup);
+        // This is the result of an unreadable tag.
+        all[0].time = None;
+
+        for newest in ["01-01T00", "12-31T00"] {
+            assert_eq!(expired(&all, &backup(newest), &ScheduleSpec::default()), []);
+        }
+        assert_eq!(expired(&[], &backup("01-01T00"), &ScheduleSpec::default()), []);
     }
 }

@@ -114,6 +114,9 @@ fn own_group(claim: &Value, volume: &Value, warnings: &mut Vec<String>) -> Resul
             "claim {name} is being restored: try again when that has finished"
         ));
     }
+    if let Some(problem) = trierarch_api::transfer::unreadable(volume) {
+        return Err(format!("claim {name} cannot be backed up, because {problem}"));
+    }
     // An abort can wait long for the other node, and leaves the data intact. The agent refuses a sealed directory.
     if let Some(transfer) = Transfer::active(volume).filter(|transfer| transfer.phase != Phase::Aborting) {
         let action = if transfer.source.is_some() { "restored" } else { "moved" };

@@ -24,6 +24,8 @@ pub(crate) struct Order {
     pub(crate) target: String,
     /// The name and the spec of the BackupSchedule that takes the backup.
     pub(crate) schedule: Option<(String, ScheduleSpec)>,
+    /// Further tags for the snapshot of the objects.
+    pub(crate) tags: Vec<String>,
 }
 
 /// Takes a backup. If it fails or is cancelled through the reporter, its snapshots are removed.
@@ -38,7 +40,7 @@ pub(crate) async fn take(services: &Services, order: &Order, reporter: &Reporter
 async fn save_or_remove(services: &Services, order: &Order, reporter: &Reporter) -> anyhow::Result<Backup> {
     let (mut backup, repository) = reporter.unless_cancelled(Box::pin(begin(services, order))).await?;
     let restic = targets::restic_for(services, repository.clone())?;
-    let saving = Box::pin(save(services, &repository, &restic, &mut backup, reporter));
+    let saving = Box::pin(save(services, &repository, &restic, &mut backup, &order.tags, reporter));
     let saved = tokio::time::timeout(catalog::DURATION_MAX.unsigned_abs(), reporter.unless_cancelled(saving)).await;
     match saved.unwrap_or_else(|_elapsed| Err(too_slow())) {
         Ok(volumes) => {
@@ -121,6 +123,7 @@ async fn save(
     repository: &Repository,
     restic: &Restic,
     backup: &mut Backup,
+    further_tags: &[String],
     reporter: &Reporter,
 ) -> anyhow::Result<Vec<String>> {
     reporter.report("reading the objects", 0, 0);
@@ -176,7 +179,7 @@ async fn save(
     }
     let progress = |done: u64, total: u64| reporter.report("saving the objects and images", done, total);
     progress(0, 0);
-    let tags = catalog::object_tags(backup);
+    let tags = [&catalog::object_tags(backup), further_tags].concat();
     let saved = Box::pin(restic.back_up(directory.path(), Path::new("."), &tags, &progress)).await;
     backup.snapshot = saved.context("cannot save the objects")?.snapshot;
     Ok(volumes)

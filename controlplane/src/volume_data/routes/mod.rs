@@ -1,6 +1,7 @@
 //! The routes of [`trierarch_api::backups`]. The API server has authenticated, authorized and audited a request, with
 //! the attributes from [`backup_access`], before it arrives here. Those attributes also select the operation.
 
+mod options;
 mod reporter;
 mod visible;
 
@@ -17,7 +18,7 @@ use trierarch_api::backups::{CreateRequest, RestoreRequest, Update};
 use trierarch_api::{ApiError, Reason, kept, names};
 use trierarch_apiserver::authorize::backup_access;
 use trierarch_apiserver::clock::Deadline;
-use trierarch_apiserver::message::request_info::{Options, RequestInfo};
+use trierarch_apiserver::message::request_info::RequestInfo;
 use trierarch_apiserver::server::routes::refuse;
 use trierarch_apiserver::{ApiServer, Local, User};
 
@@ -86,7 +87,7 @@ async fn admit(request: &HttpRequest, services: &Services) -> Result<Call, ApiEr
     };
     // The API server has decided with this master's state, which may have been outdated.
     Box::pin(services.server.fresh_snapshot(Deadline::after(START_TIMEOUT))).await?;
-    let target = Options::parse(request.query_string()).text("target").to_owned();
+    let target = options::target(request.query_string())?;
     let scope = authorize(&services.server, &user, &info, target).await?;
     let read_targets = RequestInfo {
         is_resource: true,
@@ -154,7 +155,11 @@ async fn respond(call: Call, method: &Method, payload: web::Payload) -> Result<H
         }
         ("create", "verify") => Operation::Verify,
         ("create", "") => Operation::Create(read_body(payload).await?),
-        ("delete", _) => Operation::Delete,
+        ("delete", _) => {
+            // Kubernetes clients ask for a dry run in the body.
+            read_body::<serde_json::Value>(payload).await?;
+            Operation::Delete
+        }
         ("update", _) => Operation::Open,
         _ => return Err(ApiError::no_such_path()),
     };
@@ -164,8 +169,7 @@ async fn respond(call: Call, method: &Method, payload: web::Payload) -> Result<H
 async fn read_body<T: DeserializeOwned + Default>(payload: web::Payload) -> Result<T, ApiError> {
     match tokio::time::timeout(START_TIMEOUT, payload.to_bytes_limited(BODY_BYTES_MAX)).await {
         Ok(Ok(Ok(body))) if body.is_empty() => Ok(T::default()),
-        Ok(Ok(Ok(body))) => serde_json::from_slice(&body)
-            .map_err(|error| ApiError::bad_request(format!("the request's body is invalid: {error}"))),
+        Ok(Ok(Ok(body))) => options::decode(&body),
         Ok(Err(_exceeded)) => Err(ApiError::new(
             Reason::RequestEntityTooLarge,
             format!("Request entity too large: limit is {BODY_BYTES_MAX}"),
@@ -281,6 +285,7 @@ async fn run(call: &Call, operation: Operation, reporter: &Reporter) -> anyhow::
                 namespace_uid: scope.namespace_uid.clone(),
                 target: trierarch_api::json::or(&request.target, &scope.target).to_owned(),
                 schedule: None,
+                tags: Vec::new(),
             };
             result.backup = Some(Box::pin(backups::take(services, &order, reporter)).await?);
         }

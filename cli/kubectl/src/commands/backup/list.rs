@@ -95,7 +95,11 @@ fn backup_table(backups: &[Backup]) -> String {
 
 fn schedule_table(list: &Value, now: Timestamp) -> String {
     let row = |schedule: &Value| {
-        let status: ScheduleStatus = serde_json::from_value(schedule["status"].clone()).unwrap_or_default();
+        let status = backups::read_part(schedule, "status").unwrap_or_else(|problem| {
+            let mut status = ScheduleStatus::default();
+            status.error = problem;
+            status
+        });
         [
             at(schedule, "/metadata/name").to_owned(),
             at(schedule, "/metadata/namespace").to_owned(),

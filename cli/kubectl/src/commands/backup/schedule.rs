@@ -3,7 +3,7 @@
 use anyhow::{Context as _, anyhow, bail, ensure};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use trierarch_api::backups;
+use trierarch_api::backups::{self, KEEP_DEFAULT, KEEP_FIELDS};
 use trierarch_api::json::{members, number, str_field};
 use trierarch_api::schedule::{Schedule, zone};
 use trierarch_client::PatchKind;
@@ -12,8 +12,6 @@ use trierarch_console::output::note;
 
 use super::{Selection, collection, find, routes, say};
 use crate::session::Session;
-
-const KEEP_FIELDS: [&str; 4] = ["keepLast", "keepDaily", "keepWeekly", "keepMonthly"];
 
 /// Arguments of `backup schedule`.
 #[derive(clap::Args, Debug)]
@@ -57,6 +55,7 @@ pub async fn run(session: &Session, args: &Args) -> anyhow::Result<()> {
     let schedules = collection(Some(&session.namespace), &backups::SCHEDULES.resource);
     let path = format!("{schedules}/{}", crate::escape(&args.name));
     let former = find(session, &path).await?;
+    add_default_retention(former.as_ref(), &mut spec);
     let merged = merge(former.as_ref().unwrap_or(&Value::Null), &spec, clock::now())?;
     ensure!(
         former.is_some() || find(session, &schedules).await?.is_some(),
@@ -89,6 +88,21 @@ pub async fn run(session: &Session, args: &Args) -> anyhow::Result<()> {
         note("Warning: The schedule is suspended. To start it, set its spec.suspend to false.");
     }
     Ok(())
+}
+
+/// Adds the default numbers that `given` lacks, if the schedule has the default retention without storing it. A new
+/// schedule has it unless the user gives a number.
+fn add_default_retention(former: Option<&Value>, given: &mut Value) {
+    let has_default = KEEP_FIELDS.iter().all(|field| match former {
+        Some(former) => number(&former["spec"], field) == 0,
+        None => given.get(field).is_none(),
+    });
+
+    for (field, count) in KEEP_FIELDS.into_iter().zip(KEEP_DEFAULT) {
+        if has_default && count > 0 && given.get(field).is_none() {
+            given[field] = count.into();
+        }
+    }
 }
 
 /// Returns the spec that results from the `given` settings, or an error if it cannot work. `former` is the existing
@@ -164,5 +178,24 @@ mod tests {
                 .to_string()
                 .ends_with("a, b with --target")
         );
+    }
+
+    #[test]
+    fn a_number_that_is_left_out_stays_as_it_was_even_if_it_is_a_default() {
+        let implicit = json!({"spec": {}});
+        let explicit = json!({"spec": {"keepLast": 1}});
+
+        for (former, mut given, expected) in [
+            (None, json!({}), [3, 7, 4, 0]),
+            (None, json!({"keepLast": 1}), [1, 0, 0, 0]),
+            (Some(&implicit), json!({"keepMonthly": 6}), [3, 7, 4, 6]),
+            (Some(&implicit), json!({"keepDaily": 0}), [3, 0, 4, 0]),
+            (Some(&explicit), json!({"keepMonthly": 6}), [1, 0, 0, 6]),
+        ] {
+            given["schedule"] = "@daily".into();
+            add_default_retention(former, &mut given);
+            let spec = merge(former.unwrap_or(&Value::Null), &given, Timestamp::UNIX_EPOCH).unwrap();
+            assert_eq!(KEEP_FIELDS.map(|field| number(&spec, field)), expected);
+        }
     }
 }

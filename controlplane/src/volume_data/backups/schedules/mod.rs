@@ -2,6 +2,7 @@
 //! leader's term.
 
 mod plan;
+mod retention;
 mod run;
 
 use std::collections::HashMap;
@@ -107,12 +108,14 @@ fn spec_of(schedule: &Object) -> ScheduleSpec {
 }
 
 impl Schedules {
-    fn start(&self, key: &ObjectKey, spec: &ScheduleSpec, view: &dyn Snapshot) -> Running {
+    fn start(&self, schedule: &Object, spec: &ScheduleSpec, view: &dyn Snapshot) -> Running {
+        let key = &schedule.key();
         let order = Order {
             namespace: key.namespace.clone(),
             namespace_uid: kept::namespace_uid(view, &key.namespace),
             target: spec.target.clone(),
             schedule: Some((key.name.clone(), spec.clone())),
+            tags: retention::tags(&schedule.value(), spec),
         };
         let ((reporter, reports), (sender, result)) = (Reporter::new(), oneshot::channel());
         let (runner, ended, key) = (Arc::clone(&self.runner), self.ended.clone(), key.clone());
@@ -182,9 +185,15 @@ impl Controller for Schedules {
         let Some(schedule) = schedule.filter(|schedule| schedule.deletion_timestamp.is_none()) else {
             return Plan::nothing();
         };
+        // If this write is refused, the backups continue without it.
+        if let Some(patch) = retention::defaults(&schedule.value()).filter(|_| context.failure.is_none()) {
+            entries.extend(known.map(|entry| (key.clone(), entry)));
+            return Action::merge(&schedule, patch).into();
+        }
+
         let spec = spec_of(&schedule);
         let mut entry = known.filter(|entry| entry.uid == schedule.uid.0).unwrap_or_else(|| {
-            let status = serde_json::from_slice(schedule.status_json()).unwrap_or_default();
+            let status = plan::stored_status(&schedule.value());
             Entry {
                 uid: schedule.uid.0.clone(),
                 spec: spec.clone(),
@@ -202,7 +211,7 @@ impl Controller for Schedules {
         match entry.record.next_start(&entry.spec).filter(|_| entry.running.is_none()) {
             Some(start) if start <= now => {
                 entry.record.start(now);
-                entry.running = Some(self.start(key, &entry.spec, context.view));
+                entry.running = Some(self.start(&schedule, &entry.spec, context.view));
             }
             Some(start) => plan.requeue_in(start.duration_since(now).min(REQUEUE_MAX).unsigned_abs()),
             None => {}

@@ -2,7 +2,7 @@
 //! on its own record, because tenants may be able to write the status.
 
 use jiff::{SignedDuration, Timestamp};
-use trierarch_api::backups::{Backup, ScheduleSpec, ScheduleStatus};
+use trierarch_api::backups::{Backup, ScheduleSpec, ScheduleStatus, read_part};
 use trierarch_api::schedule::{self, Schedule};
 use trierarch_primitives::backoff;
 
@@ -40,7 +40,7 @@ impl Record {
         status.is_running = false;
         Self {
             status,
-            created,
+            created: created.min(now),
             failures: 0,
             retry_at: None,
         }
@@ -109,6 +109,15 @@ impl Record {
     }
 }
 
+/// Returns a schedule's status. If it cannot be read, the schedule counts as failing until its next backup succeeds.
+pub(super) fn stored_status(schedule: &serde_json::Value) -> ScheduleStatus {
+    read_part(schedule, "status").unwrap_or_else(|problem| {
+        let mut status = ScheduleStatus::default();
+        status.error = shortened(format!("the result is unknown, because {problem}"));
+        status
+    })
+}
+
 fn shortened(mut message: String) -> String {
     message.truncate(message.floor_char_boundary(MESSAGE_BYTES_MAX));
     message
@@ -161,5 +170,23 @@ mod tests {
         assert_eq!(record.status.error, "");
         hourly.suspend = true;
         assert_eq!((record.next_start(&hourly), record.status.due_time), (None, None));
+    }
+
+    #[test]
+    fn an_unreadable_status_is_a_failure_and_does_not_stop_the_backups() {
+        let schedule = serde_json::json!({"status": {"lastSuccessTime": "noon"}});
+        let now = at("05:30:00");
+        let assessment = trierarch_api::backups::state::Assessment::of(&schedule, now);
+        assert!(assessment.problem.unwrap().starts_with("its status cannot be read"));
+
+        let mut record = Record::new(stored_status(&schedule), at("00:10:00"), now);
+        assert_eq!(record.next_start(&spec("0 * * * *")), Some(at("01:00:00")));
+        assert!(record.status.error.contains("its status cannot be read"));
+    }
+
+    #[test]
+    fn a_schedule_that_was_created_while_the_clock_was_ahead_is_due() {
+        let mut record = Record::new(ScheduleStatus::default(), at("23:00:00"), at("05:30:00"));
+        assert_eq!(record.next_start(&spec("0 * * * *")), Some(at("06:00:00")));
     }
 }

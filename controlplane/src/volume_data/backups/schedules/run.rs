@@ -8,6 +8,7 @@ use trierarch_api::backups::{Backup, ScheduleSpec};
 use trierarch_backup::restic::Cause;
 
 use super::plan::Attempt;
+use super::retention;
 use crate::volume_data::backups::prunes::{self, cause, is_full};
 use crate::volume_data::backups::{Order, Scope, Slots, catalog, list, read_snapshots, remove_unneeded, take};
 use crate::volume_data::routes::Reporter;
@@ -59,6 +60,7 @@ impl Runner {
             namespace_uid: order.namespace_uid.clone(),
             target: reporter.unless_cancelled(Box::pin(self.target(order))).await?,
             schedule: order.schedule.clone(),
+            tags: order.tags.clone(),
         };
         let backup = match Box::pin(take(services, order, reporter)).await {
             Ok(backup) => taken.insert(backup),
@@ -107,19 +109,26 @@ impl Runner {
     async fn remove_expired(&self, newest: &Backup, spec: &ScheduleSpec, reporter: &Reporter) -> anyhow::Result<()> {
         let restic = targets::restic(&self.services, &newest.target)?;
         let snapshots = read_snapshots(&restic).await?;
-        let backups = catalog::backups(&snapshots, &newest.target);
-        anyhow::ensure!(
-            backups.iter().any(|backup| backup.name == newest.name),
-            "the repository does not list the new backup"
-        );
-        let expired = catalog::expired(&backups, newest, spec);
+
         // The user may have raised the numbers or deleted the schedule while the backup was running.
         let view = self.services.local.snapshot();
         let schedule = view.get(&trierarch_api::backups::SCHEDULES, &newest.namespace, &newest.schedule);
         drop(view);
-        if schedule.is_some_and(|schedule| super::spec_of(&schedule) == *spec)
-            && remove_unneeded(&self.services, &restic, &snapshots, expired).await? > 0
-        {
+        let Some(schedule) = schedule.filter(|schedule| super::spec_of(schedule) == *spec) else {
+            return Ok(());
+        };
+
+        let in_effect = retention::in_effect(&schedule.value(), &snapshots, newest)?;
+        if in_effect.retention() != spec.retention() {
+            let [last, daily, weekly, monthly] = in_effect.retention();
+            reporter.warn(format!(
+                "the last {last}, {daily} daily, {weekly} weekly and {monthly} monthly backups are kept, as before the \
+                 store was restored: set these numbers again, or delete the schedule and create it with others"
+            ));
+        }
+
+        let expired = catalog::expired(&catalog::backups(&snapshots, &newest.target), newest, &in_effect);
+        if remove_unneeded(&self.services, &restic, &snapshots, expired).await? > 0 {
             self.prune_after(prunes::INTERVAL, &newest.target, reporter).await;
         }
         Ok(())
