@@ -113,9 +113,20 @@ fn evictions(scenario: &Scenario<'_>, disk: &SmallDisk) -> Result<()> {
             "{name} was evicted"
         );
     }
+
+    // A pod that causes pressure is evicted, and the data of a deleted claim stays.
+    scenario.run("delete pod/steady pvc/steady --timeout=60s")?;
+    scenario.wait_for_output("get pv", "kept-")?;
+    let _best_effort = scenario.run(&format!("exec neighbour -- {}", write(30)));
+    scenario.wait_for_output("get pod neighbour -o jsonpath={.status.reason}", "Evicted")?;
+    let events = scenario.run("get events -A")?;
+    ensure!(
+        !events.contains("KeptVolumeRemoved"),
+        "kept data was removed instead of the cause"
+    );
+
     scenario.run("delete replicasets,pods,pvc --all --timeout=60s")?;
     // The kept data of `steady` is enough to end this pressure.
-    scenario.wait_for_output("get pv", "kept-")?;
     disk.fill(18)?;
     scenario.wait_for_output("get events -A", "KeptVolumeRemoved")?;
     crate::storage::purge_volumes(scenario)

@@ -26,10 +26,11 @@ use trierarch_runtime::{quota, trees};
 
 use super::claim::validate_name;
 use super::kept;
+use super::kept_space::{self, Candidate};
 use super::notes::MountRecords;
 use super::orphans::{self, OrphanReporter};
 use super::sessions::{follow, incoming, seals};
-use super::usage::{Measurement, has_disk_pressure, shares_file_system};
+use super::usage::{Measurement, has_disk_pressure, shares_file_system, shortfall_bytes};
 use crate::node::status::read_memory_and_disk;
 use crate::storage::context::StorageContext;
 use crate::task::Task;
@@ -40,6 +41,8 @@ pub(super) const OUTLINES: &str = "/api/v1/persistentvolumes?outline=true";
 const PERIOD: Duration = Duration::from_secs(10);
 /// The pause between measurements is at least this many times as long as a measurement takes.
 const MEASURING_PAUSE_FACTOR: u32 = 100;
+/// The same for the measurements of kept directories under disk pressure.
+const PRESSURE_PAUSE_FACTOR: u32 = 10;
 
 pub(super) fn directory(context: &StorageContext, volume: &Value) -> anyhow::Result<PathBuf> {
     let (node, handle) = (
@@ -257,19 +260,47 @@ pub(crate) async fn reconcile(context: Arc<StorageContext>) {
     }
 }
 
-/// Removes kept directories, oldest first, for as long as the node has disk pressure.
-async fn free_kept_space(context: &StorageContext, local_volumes: &[(Arc<Value>, PathBuf)]) {
-    for (volume, directory) in kept::oldest_first(local_volumes) {
-        if !shares_file_system(&context.config.data_dir, directory) {
-            continue;
-        }
-        if !has_disk_pressure(&context.config) {
-            context.kept_space.set_available(true);
-            return;
+/// Measures the kept directories, and returns those whose removal ends the disk pressure.
+fn choose_kept(context: &StorageContext, local_volumes: &[(Arc<Value>, PathBuf)]) -> Vec<(Arc<Value>, PathBuf)> {
+    let mut volumes = kept::oldest_first(local_volumes);
+    volumes.retain(|(volume, directory)| {
+        shares_file_system(&context.config.data_dir, directory)
+            && matches!(kept::is_superseded(volume, directory, local_volumes), Ok(false))
+    });
+    if volumes.is_empty() {
+        return Vec::new();
+    }
+
+    let candidates = Vec::from_iter(volumes.iter().map(|(volume, directory)| Candidate {
+        namespace: at(volume, "/spec/claimRef/namespace").to_owned(),
+        used_bytes: trees::used_bytes(directory),
+    }));
+    let claims = Vec::from_iter(context.volume_usage.measure_on_disk(&context.config).into_values());
+    let chosen = kept_space::to_remove(&candidates, &claims, shortfall_bytes(&context.config));
+    chosen.into_iter().map(|index| volumes[index].clone()).collect()
+}
+
+/// Removes kept directories if the node has disk pressure that no eviction can end.
+async fn free_kept_space(context: &Arc<StorageContext>, local_volumes: &[(Arc<Value>, PathBuf)]) {
+    let is_needed = || context.kept_space.is_due(clock::instant_now()) && has_disk_pressure(&context.config);
+    if !is_needed() {
+        return;
+    }
+
+    let began = clock::instant_now();
+    let task_context = Arc::clone(context);
+    let task_volumes = local_volumes.to_vec();
+    let chosen = threads::run(move || choose_kept(&task_context, &task_volumes)).await;
+    let next_attempt = began + began.elapsed() * PRESSURE_PAUSE_FACTOR;
+
+    for (volume, directory) in &chosen.unwrap_or_default() {
+        if !is_needed() {
+            break;
         }
         let name = at(volume, "/metadata/name");
         match remove(context, volume, directory.clone(), local_volumes).await {
-            Ok(false) => {}
+            // The other directories alone would not end the pressure.
+            Ok(false) => break,
             Ok(true) => {
                 let claim = ["namespace", "name"].map(|field| str_field(&volume["spec"]["claimRef"], field));
                 let message = format!(
@@ -282,17 +313,11 @@ async fn free_kept_space(context: &StorageContext, local_volumes: &[(Arc<Value>,
             }
             Err(error) => {
                 tracing::warn!(name, error = format!("{error:#}"), "Could not remove a kept volume");
-                // Evictions must not wait for masters that do not respond.
-                if error
-                    .downcast_ref::<trierarch_client::Error>()
-                    .is_some_and(|error| error.reason().is_none())
-                {
-                    break;
-                }
+                break;
             }
         }
     }
-    context.kept_space.set_available(false);
+    context.kept_space.pause_until(next_attempt);
 }
 
 /// Returns whether the directory was removed.

@@ -9,7 +9,7 @@ pub struct StorageContext {
     node: Arc<NodeContext>,
     pub(crate) plugins: crate::storage::csi::Plugins,
     pub(crate) volume_usage: crate::storage::usage::VolumeUsage,
-    pub(crate) kept_space: super::kept::KeptSpace,
+    pub(crate) kept_space: super::kept_space::KeptSpace,
     /// Signals that a pod has begun to use a claim, or that the drivers of the claims in use may have changed.
     pub(super) claim_used: tokio::sync::Notify,
     /// Signals that a volume for which a pod may be waiting has been restored, switched or unsealed.

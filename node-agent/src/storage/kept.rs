@@ -3,47 +3,11 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use serde_json::Value;
 use trierarch_api::json::at;
-use trierarch_api::kept::{is_kept, is_kept_name, keeper};
-
-/// How long evictions wait for a removal, which needs a master and can take long for a large directory.
-const EVICTION_DELAY_MAX: Duration = Duration::from_secs(10);
-
-/// Lets evictions wait for the removal of kept directories.
-#[derive(Default)]
-pub(crate) struct KeptSpace {
-    is_available: AtomicBool,
-    /// The time of the first request that has not been handled yet.
-    requested_at: parking_lot::Mutex<Option<Instant>>,
-    pub(super) wanted: tokio::sync::Notify,
-}
-
-impl KeptSpace {
-    /// Requests the removal of kept directories. Returns false if there are none, or if their removal has failed or
-    /// takes too long.
-    pub(crate) fn request(&self) -> bool {
-        self.request_at(crate::clock::instant_now())
-    }
-
-    fn request_at(&self, now: Instant) -> bool {
-        if !self.is_available.load(Ordering::Relaxed) {
-            return false;
-        }
-        self.wanted.notify_one();
-        let first = *self.requested_at.lock().get_or_insert(now);
-        now.saturating_duration_since(first) < EVICTION_DELAY_MAX
-    }
-
-    pub(super) fn set_available(&self, is_available: bool) {
-        *self.requested_at.lock() = None;
-        self.is_available.store(is_available, Ordering::Relaxed);
-    }
-}
+use trierarch_api::kept::{is_intact, is_kept, is_kept_name, keeper};
 
 /// Returns the volumes that may be removed under disk pressure, oldest first.
 pub(super) fn oldest_first(volumes: &[(Arc<Value>, PathBuf)]) -> Vec<&(Arc<Value>, PathBuf)> {
@@ -89,14 +53,14 @@ pub(super) fn record_use(volume: &Value, directory: &Path) {
     }
 }
 
-/// Returns whether a kept volume's directory has been put to use again, so that the volume must not remove it.
+/// Returns whether a released volume's directory has been put to use again, so that the volume must not remove it.
 pub(super) fn is_superseded(volume: &Value, directory: &Path, all: &[(Arc<Value>, PathBuf)]) -> io::Result<bool> {
     let claim_uid = |volume: &Value| at(volume, "/spec/claimRef/uid").to_owned();
     let is_other_user = |(other, path): &(Arc<Value>, PathBuf)| {
-        path == directory && !is_kept(other) && claim_uid(other) != claim_uid(volume)
+        path == directory && (!is_kept(other) || is_intact(other)) && claim_uid(other) != claim_uid(volume)
     };
     let name = at(volume, "/metadata/name");
-    Ok(is_kept(volume) && (all.iter().any(is_other_user) || restorations(directory)?.lines().any(|line| line == name)))
+    Ok(all.iter().any(is_other_user) || (is_kept(volume) && restorations(directory)?.lines().any(|line| line == name)))
 }
 
 /// Removes the record of a directory that has been removed.
@@ -143,13 +107,23 @@ mod tests {
     }
 
     #[test]
-    fn evictions_wait_only_briefly_for_a_removal() {
-        let (space, start) = (KeptSpace::default(), crate::clock::instant_now());
-        assert!(!space.request_at(start));
-        space.set_available(true);
-        assert!(space.request_at(start) && !space.request_at(start + EVICTION_DELAY_MAX));
-        space.set_available(true);
-        assert!(space.request_at(start + EVICTION_DELAY_MAX));
+    fn a_directory_stays_while_a_volume_of_another_claim_names_it() {
+        let root = tempfile::tempdir().unwrap();
+        let directory = root.path().join("a");
+
+        for released in [bound("a"), kept("a", "2026")] {
+            for other in [bound("b"), kept("b", "2027")] {
+                assert!(is_superseded(&released, &directory, &[(Arc::new(other), directory.clone())]).unwrap());
+            }
+            assert!(
+                !is_superseded(
+                    &released,
+                    &directory,
+                    &[(Arc::new(released.clone()), directory.clone())]
+                )
+                .unwrap()
+            );
+        }
     }
 
     #[test]

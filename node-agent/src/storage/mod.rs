@@ -12,6 +12,7 @@ pub(crate) mod csi;
 mod device;
 pub(crate) mod expand;
 mod kept;
+mod kept_space;
 mod mount;
 mod mount_options;
 pub(crate) mod movable;
@@ -490,13 +491,13 @@ async fn apply_group(
 
 /// Releases the pod's volumes once none of its containers will run again. The data is kept.
 pub(crate) async fn release(context: &Arc<StorageContext>, pod: &Pod) -> anyhow::Result<()> {
-    if volumes(pod).next().is_none() && MountRecords::for_pod(context, pod).volumes.is_empty() {
+    let mut records = MountRecords::for_pod(context, pod);
+    records.ensure_readable()?;
+    if volumes(pod).next().is_none() && records.volumes.is_empty() {
         return Ok(());
     }
-    let (mut records, uid) = (
-        MountRecords::for_pod(context, pod),
-        pod.metadata.uid.as_deref().unwrap_or_default(),
-    );
+
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     for (name, record) in records.volumes.clone() {
         match &record.held {
             MountState::Nothing if record.persistent_volume.is_empty() => continue,

@@ -11,7 +11,7 @@ use trierarch_api::json::{has, items, str_field, texts};
 use trierarch_api::volumes::{built_in_node, claim_name};
 
 use super::claim;
-use super::notes::{MountRecord, MountState, remap_kubelet_path};
+use super::notes::{MountState, read_records, remap_kubelet_path};
 use crate::storage::context::StorageContext;
 
 /// Returns why the pod could not run on another node, if one of its volumes is tied to this one.
@@ -80,15 +80,6 @@ pub(crate) fn flush_devices(data_dir: &Path, uid: &str) -> io::Result<()> {
         .values()
         .filter(|record| record.block.is_some() && super::device::is_device(&record.path))
         .try_for_each(|record| fs::File::open(&record.path)?.sync_all())
-}
-
-fn read_records(pod_dir: &Path) -> io::Result<BTreeMap<String, MountRecord>> {
-    match fs::read(pod_dir.join("mounts.json")) {
-        Err(error) if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind()) => {
-            Ok(BTreeMap::new())
-        }
-        bytes => Ok(serde_json::from_slice(&bytes?)?),
-    }
 }
 
 #[cfg(test)]

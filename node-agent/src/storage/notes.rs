@@ -1,8 +1,8 @@
 //! Records where a pod's volumes are and how to tear them down, in `pods/UID/mounts.json`.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use anyhow::Context as _;
 use k8s_openapi::api::core::v1::Pod;
@@ -19,6 +19,8 @@ pub(super) const KUBELET: &str = "/var/lib/kubelet";
 pub(crate) struct MountRecords {
     pod_dir: PathBuf,
     pub(crate) volumes: BTreeMap<String, MountRecord>,
+    /// Why the file cannot be read. `volumes` is then empty, although volumes may be mounted.
+    unreadable: Option<String>,
 }
 
 #[derive(Clone, Default, Serialize, Deserialize)]
@@ -94,18 +96,55 @@ pub(super) fn block_target_path(uid: &str, persistent_volume: &str) -> String {
     format!("{KUBELET}/plugins/kubernetes.io/csi/volumeDevices/publish/{persistent_volume}/{uid}")
 }
 
+/// Returns a pod's records. Only a missing file means that it has none.
+pub(super) fn read_records(pod_dir: &Path) -> io::Result<BTreeMap<String, MountRecord>> {
+    match fs::read(pod_dir.join("mounts.json")) {
+        Err(error) if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind()) => {
+            Ok(BTreeMap::new())
+        }
+        // Some file systems return zeros for blocks that were never written.
+        Ok(bytes) if bytes.contains(&0) => Err(io::ErrorKind::UnexpectedEof.into()),
+        bytes => Ok(serde_json::from_slice(&bytes?)?),
+    }
+}
+
 impl MountRecords {
     pub(crate) fn for_pod(context: &StorageContext, pod: &Pod) -> Self {
         Self::read(context.pod_dir(pod.metadata.uid.as_deref().unwrap_or_default()))
     }
 
     pub(super) fn read(pod_dir: PathBuf) -> Self {
+        let volumes = match read_records(&pod_dir) {
+            // The file is not synced, so a power failure can cut it short. No mount has survived that either.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(BTreeMap::new()),
+            volumes => volumes,
+        };
         Self {
-            volumes: fs::read(pod_dir.join("mounts.json"))
-                .ok()
-                .and_then(|bytes| serde_json::from_slice(&bytes).ok())
-                .unwrap_or_default(),
+            unreadable: volumes.as_ref().err().map(ToString::to_string),
+            volumes: volumes.unwrap_or_default(),
             pod_dir,
+        }
+    }
+
+    /// Fails if it is unknown which volumes the pod has mounted.
+    pub(super) fn ensure_readable(&self) -> anyhow::Result<()> {
+        let Some(error) = &self.unreadable else { return Ok(()) };
+        anyhow::bail!(
+            "cannot read {} ({error}): upgrade the agent if a later release wrote it, or else unmount the pod's \
+             volumes and delete the file",
+            self.pod_dir.join("mounts.json").display()
+        )
+    }
+
+    /// Fails if [`Self::all`] lacks the records of a pod, so that a volume may be in use without being listed.
+    pub(super) fn ensure_all_readable(context: &StorageContext) -> anyhow::Result<()> {
+        let pods = context.pod_dir("");
+        let failed = || format!("cannot read {}", pods.display());
+        match fs::read_dir(&pods) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+            entries => entries
+                .with_context(failed)?
+                .try_for_each(|entry| Self::read(entry.with_context(failed)?.path()).ensure_readable()),
         }
     }
 
@@ -145,6 +184,7 @@ impl MountRecords {
     }
 
     pub(super) fn set(&mut self, volume: &str, note: Option<MountRecord>) -> anyhow::Result<()> {
+        self.ensure_readable()?;
         self.volumes.remove(volume);
         self.volumes.extend(note.map(|note| (volume.to_owned(), note)));
         // A full disk must not prevent a pod from terminating, so the last record is removed without a write.
@@ -164,4 +204,22 @@ impl MountRecords {
 pub(super) enum Access {
     ReadOnly,
     ReadWrite,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unreadable_records_are_not_replaced_unless_a_power_failure_has_cut_them_short() {
+        let pod = tempfile::tempdir().unwrap();
+        let file = pod.path().join("mounts.json");
+        let newer = r#"{"data": {"path": "/data", "held": "OfALaterRelease", "is_local": false}}"#;
+
+        for (text, is_usable) in [("", true), ("\0\0", true), (&newer[..20], true), (newer, false)] {
+            fs::write(&file, text).unwrap();
+            let removed = MountRecords::read(pod.path().to_owned()).set("data", None);
+            assert_eq!((removed.is_ok(), file.exists()), (is_usable, !is_usable), "{text}");
+        }
+    }
 }

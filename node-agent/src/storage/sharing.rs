@@ -61,6 +61,9 @@ impl VolumeUser<'_> {
             is_only_user || is_already_user || !is_exclusive,
             "volume uses the ReadWriteOncePod access mode and is already in use by another pod"
         );
+        if is_exclusive && !is_already_user {
+            MountRecords::ensure_all_readable(context)?;
+        }
         let local_claim = fresh.local_claim.clone();
         let mut record = records.volumes.get(self.name).cloned().unwrap_or(fresh);
         record.local_claim = local_claim;

@@ -121,6 +121,18 @@ pub(crate) fn has_disk_pressure(config: &AgentConfig) -> bool {
     is_low_on_disk(&config.reserves, &read_memory_and_disk(&config.data_dir))
 }
 
+/// Returns how much space must be freed to end the disk pressure.
+pub(super) fn shortfall_bytes(config: &AgentConfig) -> u64 {
+    let machine = read_memory_and_disk(&config.data_dir);
+    if !is_low_on_disk(&config.reserves, &machine) {
+        return 0;
+    }
+    config
+        .reserves
+        .disk_threshold(machine.disk_bytes)
+        .abs_diff(machine.disk_free_bytes)
+}
+
 pub(super) fn shares_file_system(data_dir: &Path, directory: &Path) -> bool {
     matches!([data_dir, directory].map(Path::metadata), [Ok(node), Ok(volume)] if node.dev() == volume.dev())
 }

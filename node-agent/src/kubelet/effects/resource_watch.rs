@@ -61,9 +61,11 @@ pub async fn watch(context: Arc<Context>, pods: Reflector<Pod>, kubelet: Recipie
         }
         if pods.objects().is_empty() && context.runtime.list_sandboxes().is_empty() {
             baselines = None;
+            context.storage.kept_space.allow(clock::instant_now());
             if changes.changed().await.is_err() {
                 return;
             }
+            context.storage.kept_space.forbid();
             continue;
         }
         let (task_context, objects, mut task_baselines) = (Arc::clone(&context), pods.objects(), baselines.take());
@@ -231,14 +233,14 @@ fn find_evictions<'a>(
     let health = node_health(context, &machine, true);
     if !health.disk_pressure {
         *baselines = None;
+        context.storage.kept_space.forbid();
     }
     if !health.disk_pressure && !health.memory_pressure && !pods.iter().any(|pod| has_disk_limit(pod)) {
         return Vec::new();
     }
     let uses = measure_usage(context, &pods, health.disk_pressure);
     let mut found = to_evict(&uses, health.memory_pressure.then_some(Shortage::Memory));
-    // The data of deleted claims goes before any pod.
-    if health.disk_pressure && !context.storage.kept_space.request() {
+    if health.disk_pressure {
         let claims = measure_claims(context, &pods);
         let baselines = baselines.get_or_insert_with(|| {
             uses.iter()
@@ -254,6 +256,12 @@ fn find_evictions<'a>(
                 baselines,
             ));
         }
+
+        if found.is_empty() {
+            context.storage.kept_space.allow(clock::instant_now());
+        } else {
+            context.storage.kept_space.forbid();
+        }
     }
     found
 }
@@ -267,7 +275,7 @@ fn find_claim_evictions<'a>(
         return Vec::new();
     }
     let machine = read_memory_and_disk(&context.config.data_dir);
-    if !is_low_on_disk(&context.config.reserves, &machine) || context.storage.kept_space.request() {
+    if !is_low_on_disk(&context.config.reserves, &machine) {
         return Vec::new();
     }
     disk_pressure::writers_to_evict(

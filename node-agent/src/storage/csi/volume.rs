@@ -149,6 +149,7 @@ pub(in crate::storage) async fn unpublish(
             .iter()
             .all(|other| other.staging != *staging || other.target == *target)
     {
+        MountRecords::ensure_all_readable(context)?;
         undo(context, source, "Unstage", staging).await?;
         remove_staging(context, staging);
     }
@@ -187,18 +188,24 @@ fn remove_staging(context: &StorageContext, staging: &str) {
 /// Updates the node's `status.volumesInUse`. The leader does not detach a volume that is listed there.
 pub(in crate::storage) async fn report_volumes_in_use(context: &StorageContext) -> anyhow::Result<()> {
     let (mut reported, name) = (context.plugins.reported_in_use.lock().await, &context.config.node_name);
-    let used = Vec::from_iter(BTreeSet::from_iter(
+    let mut used = BTreeSet::from_iter(
         MountRecords::published(context)
             .iter()
             .filter(|volume| !volume.claim.is_empty())
             .map(|volume| unique_name(&volume.source)),
-    ));
+    );
     // The leader removes the volumes of pods that have failed over.
     let stored = context
         .nodes
         .get("", name)
         .and_then(|node| node.status.as_ref()?.volumes_in_use.clone())
         .unwrap_or_default();
+    // A pod whose records cannot be read may still have any of the reported volumes mounted.
+    if stored.iter().any(|volume| !used.contains(volume)) && MountRecords::ensure_all_readable(context).is_err() {
+        used.extend(stored.iter().cloned());
+    }
+
+    let used = Vec::from_iter(used);
     if reported.take().as_ref() != Some(&used) || stored != used {
         context
             .client()

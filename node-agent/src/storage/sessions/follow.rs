@@ -90,9 +90,11 @@ fn failures<'a>(outlines: impl Iterator<Item = &'a Arc<Value>>) -> Failures {
 fn undo_failed(root: &Path, failed: &Failures) -> io::Result<()> {
     let mut outcome = Ok(());
     for (id, names) in failed {
-        if !names.iter().any(|name| is_in_place(root, id, name)) {
-            outcome = outcome.and(undo(root, id));
-        }
+        let in_place: io::Result<Vec<bool>> = names.iter().map(|name| is_in_place(root, id, name)).collect();
+        outcome = outcome.and(match in_place {
+            Ok(in_place) if !in_place.contains(&true) => undo(root, id),
+            other => other.map(drop),
+        });
     }
     outcome
 }
@@ -165,5 +167,17 @@ mod tests {
         let is_unsealed = |name: &str| seals::ensure_unsealed(&root.join(name), name).is_ok();
         assert_eq!(["a", "b", "c"].map(is_unsealed), [true, false, false]);
         assert_eq!(incoming::directories(root).unwrap().len(), 2);
+    }
+
+    #[test]
+    fn a_transfer_is_not_undone_if_its_directory_cannot_be_read() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path();
+        seals::add(&root.join("a"), "t", "a", &CancellationToken::new()).unwrap();
+        // A link to itself fails even for root.
+        std::os::unix::fs::symlink("a-t", root.join("a-t")).unwrap();
+
+        undo_failed(root, &Failures::from([("t".to_owned(), vec!["a".to_owned()])])).unwrap_err();
+        seals::ensure_unsealed(&root.join("a"), "a").unwrap_err();
     }
 }

@@ -63,12 +63,15 @@ pub(super) fn list(root: &Path) -> io::Result<Vec<(String, Record)>> {
         .collect())
 }
 
-/// Returns the incoming directories, each with the ID of its transfer.
+/// Returns the incoming directories, each with the ID of its transfer. The ID is empty if the record cannot be read, so
+/// that the directory is reported as an orphan.
 pub(crate) fn directories(root: &Path) -> io::Result<Vec<(PathBuf, String)>> {
-    let records = list(root)?.into_iter();
-    Ok(records
-        .map(|(handle, record)| (root.join(FOLDER).join(handle), record.id))
-        .collect())
+    let folder = root.join(FOLDER);
+    let with_id = |handle: String| {
+        let id = read_record(root, &handle).map(|record| record.id);
+        (folder.join(handle), id.unwrap_or_default())
+    };
+    Ok(recorded_handles(&folder, EXTENSION)?.into_iter().map(with_id).collect())
 }
 
 /// Returns whether the transfer has already filled the volume's new directory. That is already in place, and may have
@@ -218,5 +221,22 @@ mod tests {
         assert!(is_complete(root, "two", &volume("b")));
         discard(&root.join("b")).unwrap();
         assert_eq!(fs::read_dir(root.join(FOLDER)).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_directory_with_an_unreadable_record_stays_and_is_listed() {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = &temporary.path().join("volumes");
+        fill(root, "one", "a", "rows", &CancellationToken::new()).unwrap();
+        fs::write(record_path(root, "a"), "{broken").unwrap();
+
+        for id in ["one", ""] {
+            discard_transfer(root, id).unwrap();
+        }
+        assert_eq!(
+            directories(root).unwrap(),
+            [(root.join(FOLDER).join("a"), String::new())]
+        );
+        assert!(root.join(FOLDER).join("a/file").exists());
     }
 }

@@ -157,7 +157,11 @@ async fn abort(context: &Arc<StorageContext>, request: Request) -> anyhow::Resul
     let mut outcome = Outcome::default();
     outcome.volumes = request.volumes;
     let undone = threads::run(move || {
-        outcome.volumes.retain(|volume| is_in_place(&root, &id, &volume.name));
+        for volume in std::mem::take(&mut outcome.volumes) {
+            if is_in_place(&root, &id, &volume.name)? {
+                outcome.volumes.push(volume);
+            }
+        }
         if outcome.volumes.is_empty() {
             undo(&root, &id)?;
         }
@@ -170,9 +174,9 @@ async fn abort(context: &Arc<StorageContext>, request: Request) -> anyhow::Resul
 
 /// Returns whether a volume has been switched to the directory that a transfer has made on this node. Such a transfer
 /// is aborted only if the cluster's store was restored, and must not be undone.
-fn is_in_place(root: &Path, id: &str, volume: &str) -> bool {
+fn is_in_place(root: &Path, id: &str, volume: &str) -> io::Result<bool> {
     let handle = transfer::handle(volume, id);
-    validate_name(&handle).is_ok() && root.join(handle).is_dir()
+    Ok(validate_name(&handle).is_ok() && root.join(handle).try_exists()?)
 }
 
 /// Undoes the seals of a transfer, and removes its incoming directories.
