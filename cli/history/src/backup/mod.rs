@@ -10,6 +10,7 @@ mod model;
 mod plan;
 mod read;
 mod renamed;
+mod shared_files;
 #[cfg(test)]
 mod tests;
 mod write;

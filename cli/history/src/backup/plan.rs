@@ -1,6 +1,6 @@
 //! Decides which objects of a backup are created, in which form and in which order.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use trierarch_api::backups::{self, Contents};
@@ -8,7 +8,7 @@ use trierarch_api::json::{at, has, items, str_field, unset};
 
 use super::claims::{self, Source};
 use super::model::{Cluster, Options, Plan, RESTORED_FROM, Step, is_claim, name};
-use super::{identity, renamed};
+use super::{identity, renamed, shared_files};
 use crate::content::{group_kind, is_terminating, remove};
 use crate::namespace::{Stage, has_finished, is_created_by_controller, is_transient};
 use crate::plan::controller;
@@ -23,6 +23,8 @@ struct Planner<'a> {
     refusals: Vec<String>,
     /// The claims that are left out.
     lost: BTreeSet<String>,
+    /// The result of [`shared_files::writers`] if the restore is a copy.
+    writers: BTreeMap<&'a str, String>,
 }
 
 /// Returns the plan, or all reasons to refuse the restore.
@@ -38,7 +40,11 @@ pub(super) fn plan(contents: &Contents, options: &Options, cluster: &Cluster) ->
         },
         refusals: Vec::new(),
         lost: BTreeSet::new(),
+        writers: BTreeMap::new(),
     };
+    if planner.is_copy() {
+        planner.writers = shared_files::writers(&contents.objects);
+    }
     planner.add_namespace();
     for claim in options.claims.iter().filter(|claim| !claims::has_data(contents, claim)) {
         let refusal = format!("the backup has no data of a claim {claim:?}");
@@ -174,9 +180,25 @@ impl Planner<'_> {
             volume: None,
             must_exist: false,
         };
-        if !is_claim(object) || self.complete_claim(object, &mut step) {
+        if self.protect_original(&mut step) && (!is_claim(object) || self.complete_claim(object, &mut step)) {
             self.plan.steps.push(step);
         }
+    }
+
+    /// Stops a workload that would write to the original's files. Returns whether the object stays in the plan.
+    fn protect_original(&mut self, step: &mut Step) -> bool {
+        let Some(volume) = self.writers.get(step.former_uid.as_str()) else {
+            return true;
+        };
+
+        let stopped = shared_files::stop(&mut step.object);
+        let text = format!(
+            "{}, because its pods could write to the original's files through the {volume}. Give the copy its own \
+             volume before you start them",
+            stopped.unwrap_or("is left out of the copy")
+        );
+        self.warn(&step.target, &text);
+        stopped.is_some()
     }
 
     fn is_wanted(&mut self, target: &Target, object: &Value) -> bool {

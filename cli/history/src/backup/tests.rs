@@ -478,3 +478,58 @@ fn fields_return_to_their_managers_if_the_backup_has_them() {
     let plan = case(&[object("v1", "ConfigMap", "a", json!({}))], &[]).plan();
     assert_eq!(former_managers(&plan.steps[0], &created), None);
 }
+
+/// Returns a workload with two replicas that mounts a volume with this source.
+fn mounting(kind: &str, name: &str, mut volume: Value, is_read_only: bool) -> Value {
+    volume["name"] = "files".into();
+    let container = json!({"volumeMounts": [{"name": "files", "readOnly": is_read_only}]});
+    let pod = json!({"spec": {"volumes": [volume], "containers": [container]}});
+    match kind {
+        "Pod" => object("v1", kind, name, pod),
+        _ => object("apps/v1", kind, name, json!({"spec": {"replicas": 2, "template": pod}})),
+    }
+}
+
+#[test]
+fn a_workload_that_can_write_to_the_originals_files_has_no_replicas_in_a_copy() {
+    for (volume, is_read_only, replicas) in [
+        (json!({"hostPath": {"path": "/photos"}}), false, 0),
+        (json!({"nfs": {"path": "/photos"}}), false, 0),
+        (json!({"csi": {"driver": "smb.example.com"}}), false, 0),
+        (json!({"hostPath": {"path": "/photos"}}), true, 2),
+        (json!({"nfs": {"readOnly": true}}), false, 2),
+        (json!({"emptyDir": {}}), false, 2),
+    ] {
+        let mut case = case(&[mounting("Deployment", "web", volume.clone(), is_read_only)], &[]);
+        assert_eq!(step(&case.plan(), "web").object["spec"]["replicas"], 2);
+
+        case.options.namespace = "copy".to_owned();
+        let plan = case.plan();
+        assert_eq!(step(&plan, "web").object["spec"]["replicas"], replicas, "{volume}");
+        assert_eq!(plan.warnings.concat().contains("the original's files"), replicas == 0);
+    }
+}
+
+#[test]
+fn a_copy_lacks_the_objects_that_would_start_such_pods_anyway() {
+    let writer = |kind, name| mounting(kind, name, json!({"hostPath": {"path": "/photos"}}), false);
+    let scales_db = json!({"spec": {"scaleTargetRef": {"name": "db"}}});
+    let objects = [
+        writer("Pod", "single"),
+        writer("DaemonSet", "everywhere"),
+        object("example.com/v1", "Database", "operated", json!({})),
+        owned(writer("StatefulSet", "db"), "Database", "operated"),
+        object("keda.sh/v1alpha1", "ScaledObject", "from-zero", scales_db.clone()),
+        object("autoscaling/v2", "HorizontalPodAutoscaler", "from-one", scales_db),
+        mounting("Deployment", "web", json!({"emptyDir": {}}), false),
+        owned(writer("ReplicaSet", "earlier"), "Deployment", "web"),
+    ];
+    let mut case = case(&objects, &[]);
+    case.options.namespace = "copy".to_owned();
+
+    let plan = case.plan();
+    let mut names = names(&plan);
+    names.sort_unstable();
+    assert_eq!(names, ["db", "from-one", "web"]);
+    assert_eq!(step(&plan, "web").object["spec"]["replicas"], 2);
+}
