@@ -5,7 +5,7 @@ use std::ops::Range;
 use serde_json::Value;
 use trierarch_api::json::{at, items, number, str_field, unset};
 use trierarch_api::volumes::{DIRECTORY_STATE, built_in_node};
-use trierarch_api::{kept, transfer};
+use trierarch_api::{backups, kept, transfer};
 
 use crate::content::{group_kind, remove};
 use crate::recreate::remove_claim_uid;
@@ -26,7 +26,13 @@ pub(crate) fn keep_present_state(current: &Value, after: &mut Value) {
 /// directory. Also keeps the directory's location and its transfer, so that an undo neither repeats nor reverses a move.
 pub(crate) fn keep_directory_state(latest: &Value, after: &mut Value) {
     if group_kind(latest) == ("", "PersistentVolume") {
-        for name in [DIRECTORY_STATE, transfer::ANNOTATION, transfer::COMPLETED] {
+        // A bound volume that is marked as kept again would get the reclaim policy `Delete`.
+        for name in [
+            DIRECTORY_STATE,
+            transfer::ANNOTATION,
+            transfer::COMPLETED,
+            kept::CLAIM_UID,
+        ] {
             match latest["metadata"]["annotations"].get(name) {
                 Some(state) => after["metadata"]["annotations"][name] = state.clone(),
                 None => remove(after, "/metadata/annotations", &[name]),
@@ -96,7 +102,25 @@ pub(crate) fn warnings(current: &Value, after: &Value) -> Vec<&'static str> {
         ("apps", "StatefulSet") if items(spec, "volumeClaimTemplates").next().is_some() => {
             stateful_set_warnings(&current["spec"], spec)
         }
+        ("", "PersistentVolume") if expires_earlier(current, after) => {
+            vec!["will expire earlier, and its kept data is then deleted"]
+        }
+        (backups::GROUP, "BackupSchedule") if keeps_fewer_backups(current, after) => {
+            vec!["will keep fewer backups, and its next run deletes the others"]
+        }
         _ => Vec::new(),
+    }
+}
+
+fn expires_earlier(current: &Value, after: &Value) -> bool {
+    let is_earlier = |new| kept::expiry(current).is_none_or(|old| new < old);
+    kept::is_kept(current) && kept::expiry(after).is_some_and(is_earlier)
+}
+
+fn keeps_fewer_backups(current: &Value, after: &Value) -> bool {
+    match [current, after].map(|schedule| backups::read_part::<backups::ScheduleSpec>(schedule, "spec")) {
+        [Ok(old), Ok(new)] => std::iter::zip(old.retention(), new.retention()).any(|(old, new)| new < old),
+        _ => true,
     }
 }
 
@@ -164,5 +188,32 @@ mod tests {
                 .contains("move data -n shop --to n1")
         );
         assert_eq!(move_advice(&after, &after), None);
+    }
+
+    #[test]
+    fn an_undo_that_lowers_a_retention_gets_a_warning() {
+        let default = json!({"apiVersion": "backup.trierarch.io/v1", "kind": "BackupSchedule", "spec": {}});
+        let mut longer = default.clone();
+        longer["spec"] = json!({"keepLast": 3, "keepDaily": 30, "keepWeekly": 4});
+
+        assert_eq!(warnings(&longer, &default).len(), 1);
+        assert!(warnings(&default, &longer).is_empty());
+    }
+
+    #[test]
+    fn an_undo_neither_shortens_an_expiry_silently_nor_marks_a_volume_as_kept() {
+        let csi = json!({"driver": BUILT_IN, "volumeAttributes": {"node": "n1"}});
+        let spec = json!({"csi": csi, "claimRef": {"uid": "u"}});
+        let bound = json!({"apiVersion": "v1", "kind": "PersistentVolume", "spec": spec});
+        let [mut early, late] = ["2030-01-01T00:00:00Z", "2031-01-01T00:00:00Z"].map(|until| {
+            let mut volume = bound.clone();
+            volume["metadata"]["annotations"] = json!({kept::CLAIM_UID: "u", kept::UNTIL: until});
+            volume
+        });
+
+        assert_eq!(warnings(&late, &early).len(), 1);
+        assert!(warnings(&early, &late).is_empty());
+        keep_present_state(&bound, &mut early);
+        assert!(!kept::is_kept(&early));
     }
 }

@@ -17,6 +17,7 @@ use trierarch_client::Request;
 use trierarch_console::output::line;
 use trierarch_console::terminal::escaped;
 
+use crate::commands::history::refuse_empty_namespace;
 use crate::globals::Globals;
 use crate::session::Session;
 
@@ -74,7 +75,7 @@ enum Action {
 #[derive(clap::Args, Debug)]
 struct Selection {
     /// The backup target to use, if there are several
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     target: Option<String>,
 }
 
@@ -94,6 +95,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn dispatch(args: &Args) -> anyhow::Result<()> {
+    refuse_empty_namespace(&args.globals)?;
     let session = &Session::open(&args.globals)?;
     match &args.action {
         Action::Target(action) => Box::pin(target::run(session, action)).await,

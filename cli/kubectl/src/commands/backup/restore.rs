@@ -40,13 +40,13 @@ pub struct Args {
     #[arg(long, value_name = "NAME")]
     to_namespace: Option<String>,
     /// Restore only this claim. Can be repeated
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     claim: Vec<String>,
     /// Replace the data of existing claims. Their pods are restarted, and the former data becomes a kept volume
     #[arg(long, bool_flag(false))]
     overwrite_data: bool,
     /// Put the data on this node
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     node: Option<String>,
     /// Create empty claims for data that is not in the backup, accept a weaker Pod Security level, and with
     /// --overwrite-data, also delete pods that have no controller or are protected by a PodDisruptionBudget
@@ -75,7 +75,7 @@ struct Started {
 
 pub async fn run(session: &Session, args: &Args) -> anyhow::Result<()> {
     let target = args.selection.target.as_deref();
-    if let Some(node) = args.node.as_deref().filter(|node| !node.is_empty()) {
+    if let Some(node) = &args.node {
         Box::pin(check_node(session, node)).await?;
     }
     if !args.all_namespaces {

@@ -73,6 +73,10 @@ struct Write {
 }
 
 pub async fn run(session: &Session, action: &Action) -> anyhow::Result<()> {
+    ensure!(
+        !session.namespace_given || matches!(action, Action::List),
+        "a target belongs to the whole cluster: leave out --namespace, and restrict its use with --namespaces"
+    );
     match action {
         Action::Add(args) => Box::pin(add(session, args)).await,
         Action::List => Box::pin(show(session)).await,
@@ -161,6 +165,10 @@ async fn add(session: &Session, args: &AddArgs) -> anyhow::Result<()> {
     let environment = |name: &str| std::env::var(name).ok().filter(|value| !value.is_empty());
     let (name, location) = (&args.name, location(&args.location, &environment)?);
     let is_s3 = location.starts_with("s3:");
+    ensure!(
+        is_s3 || args.ca_file.is_none(),
+        "--ca-file applies only to S3, but {location} is a directory"
+    );
     let mut data = if is_s3 { credentials(&environment)? } else { json!({}) };
     for (key, file) in [(PASSWORD_KEY, &args.password_file), (CA_KEY, &args.ca_file)] {
         if let Some(file) = file {

@@ -9,7 +9,7 @@ use trierarch_console::output::{emit, note};
 use trierarch_console::{clock, duration, tabs};
 use trierarch_history::{ChangeFilter, ChangedObject, Group};
 
-use super::history::{cell, kubectl_error, print, time_cell};
+use super::history::{cell, kubectl_error, print, refuse_empty_namespace, time_cell};
 use crate::bool_flag::BoolFlag as _;
 use crate::commands::undo::cluster_flags;
 use crate::globals::Globals;
@@ -27,7 +27,7 @@ Examples:
   trierarch undo 812-840                        take one of them back")]
 pub struct Args {
     /// List only the changes by this user
-    #[arg(long, value_name = "USER")]
+    #[arg(long, value_name = "USER", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     author: Option<String>,
     /// List only the changes since a duration ago, such as 10m, or since an RFC 3339 time [default: the whole history]
     #[arg(long, value_name = "TIME")]
@@ -69,6 +69,7 @@ async fn list(args: &Args) -> anyhow::Result<()> {
         .as_deref()
         .map(|text| past_time(text, clock::now()))
         .transpose()?;
+    refuse_empty_namespace(&args.globals)?;
     let session = Session::open(&args.globals)?;
     if !args.all_namespaces && (session.namespace_given || !Box::pin(may_list_everywhere(&session)).await?) {
         filter.namespace = Some(session.namespace.clone());

@@ -13,6 +13,7 @@ use trierarch_history::{Change, Deletions, Error, Reach, Target, Version};
 
 use crate::bool_flag::BoolFlag as _;
 use crate::discovery::Resource;
+use crate::globals::Globals;
 use crate::session::Session;
 
 /// Arguments of `history`.
@@ -48,6 +49,7 @@ pub struct Args {
 /// # Errors
 /// Fails if the arguments are invalid or the history cannot be read.
 pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
+    refuse_empty_namespace(&session.globals)?;
     if let [types] = &args.object[..]
         && !types.contains('/')
     {
@@ -74,6 +76,16 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     }
     emit(&versions_text(&history.versions, &args))?;
     note(format!("\n{}", history.reach()));
+    Ok(())
+}
+
+/// Refuses `-n ""`, as from an unset variable. In Trierarch's own commands, it must select neither all namespaces nor
+/// that of the context.
+pub(crate) fn refuse_empty_namespace(globals: &Globals) -> anyhow::Result<()> {
+    ensure!(
+        globals.namespace.as_deref() != Some(""),
+        "the value of --namespace is empty: name a namespace, or leave the flag out"
+    );
     Ok(())
 }
 
@@ -128,6 +140,10 @@ async fn list_deleted(session: &Session, types: &str, args: &Args) -> anyhow::Re
     ensure!(args.revision.is_none(), "--revision needs the name of an object");
     let (discovery, mut resources) = (session.discovery().await?, Vec::new());
     for word in types.split(',') {
+        ensure!(
+            !word.is_empty(),
+            "the resource type is empty: name one, such as configmaps"
+        );
         resources.extend(discovery.category_or_resource(word)?);
     }
     let shows_namespace = args.all_namespaces && resources.iter().any(|resource| resource.namespaced);

@@ -15,7 +15,7 @@ use trierarch_console::terminal::is_terminal;
 
 use super::undo::confirm;
 use crate::bool_flag::BoolFlag as _;
-use crate::commands::history::{cell, time_cell};
+use crate::commands::history::{cell, refuse_empty_namespace, time_cell};
 use crate::globals::Globals;
 use crate::session::Session;
 
@@ -80,6 +80,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn dispatch(args: &Args) -> anyhow::Result<()> {
+    refuse_empty_namespace(&args.globals)?;
     let session = Session::open(&args.globals)?;
     let list: Value = session.client.get(VOLUMES).await?;
     let is_selected =
@@ -157,6 +158,7 @@ fn table(volumes: &[&Value], all: &Value) -> String {
         .map(|text| cell(Some(text)));
         let expiry = match kept::expiry(volume) {
             _ if !kept::is_intact(volume) => "being deleted".to_owned(),
+            None if volume["metadata"]["annotations"][kept::UNTIL].is_string() => "never (invalid time)".to_owned(),
             None => "never".to_owned(),
             time => time_cell(time),
         };

@@ -14,7 +14,7 @@ use trierarch_console::output::{line, note};
 use trierarch_console::progress::Display;
 
 use crate::bool_flag::BoolFlag as _;
-use crate::commands::history::cell;
+use crate::commands::history::{cell, refuse_empty_namespace};
 use crate::globals::Globals;
 use crate::session::Session;
 
@@ -44,10 +44,10 @@ pub struct Args {
     #[arg(required_unless_present = "from", conflicts_with = "from")]
     claim: Option<String>,
     /// Move all claims of this node, in all namespaces unless you pass -n
-    #[arg(long, value_name = "NODE")]
+    #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     from: Option<String>,
     /// Node that gets the data (default: a node that suits the pods)
-    #[arg(long, value_name = "NODE")]
+    #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     to: Option<String>,
     /// Delete pods even if they have no controller or a PodDisruptionBudget protects them
     #[arg(long, bool_flag(false))]
@@ -72,6 +72,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn dispatch(args: &Args) -> anyhow::Result<()> {
+    refuse_empty_namespace(&args.globals)?;
     let session = Session::open(&args.globals)?;
     if let Some(node) = &args.from {
         return Box::pin(move_all(&session, args, node)).await;
@@ -79,6 +80,10 @@ async fn dispatch(args: &Args) -> anyhow::Result<()> {
     let given = args.claim.as_deref().unwrap_or_default();
     let mut prefixes = ["pvc/", "persistentvolumeclaim/"].into_iter();
     let name = prefixes.find_map(|prefix| given.strip_prefix(prefix)).unwrap_or(given);
+    ensure!(
+        !name.is_empty(),
+        "the name of the claim is empty: name one, or pass --from"
+    );
     let namespace = crate::escape(&session.namespace);
     let path = format!(
         "/api/v1/namespaces/{namespace}/persistentvolumeclaims/{}",
@@ -120,7 +125,8 @@ async fn move_all(session: &Session, args: &Args, node: &str) -> anyhow::Result<
             .filter(is_selected)
             .partition(|volume| volume["status"]["phase"] == "Bound");
         let is_due = |volume: &&Value| {
-            !tried.contains(&volume["metadata"]["name"]) && (!args.cancel || Transfer::active(volume).is_some())
+            let may_be_moving = Transfer::active(volume).is_some() || transfer::unreadable(volume).is_some();
+            !tried.contains(&volume["metadata"]["name"]) && (!args.cancel || may_be_moving)
         };
         let Some(volume) = bound.iter().copied().find(is_due) else {
             if args.cancel {
@@ -166,6 +172,9 @@ fn claim_of(volume: &Value) -> String {
 
 /// Returns the transfer to write to a volume. `id` is the ID for a new move.
 fn wanted_transfer(args: &Args, volume: &Value, id: &str) -> anyhow::Result<Transfer> {
+    if let Some(problem) = transfer::unreadable(volume) {
+        bail!(problem);
+    }
     match (Transfer::active(volume), args.cancel) {
         _ if transfer::is_restoring(volume) => bail!("it is being restored from a backup"),
         (None, true) => bail!("it is not being moved"),
@@ -266,6 +275,9 @@ async fn follow(session: &Session, path: &str, id: &str) -> anyhow::Result<Optio
         };
         if volume["metadata"]["annotations"][COMPLETED] == id {
             return Ok(None);
+        }
+        if let Some(problem) = transfer::unreadable(&volume) {
+            bail!("the move may still continue, but {problem}");
         }
         let transfer = Transfer::of(&volume).filter(|transfer| transfer.id == id);
         let transfer = transfer.context("the request has been removed or replaced")?;

@@ -13,7 +13,7 @@ use trierarch_history::{Batch, Error, Selection, Step, Target, shell_word, with_
 
 use crate::bool_flag::BoolFlag as _;
 use crate::commands::changes::past_time;
-use crate::commands::history::{diff_text, kubectl_error, resolve, target_of};
+use crate::commands::history::{diff_text, kubectl_error, refuse_empty_namespace, resolve, target_of};
 use crate::globals::Globals;
 use crate::manifest::{FileArgs, NO_OBJECTS};
 use crate::select::resolve_object;
@@ -51,6 +51,7 @@ pub struct Args {
     to_revision: Option<u64>,
     /// Return the objects of a namespace to a duration ago, such as 10m, or to an RFC 3339 time
     #[arg(long, value_name = "TIME", conflicts_with_all = ["filename", "as_of"])]
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     to_time: Option<String>,
     /// Take back the changes that were the last at this revision, to resume an interrupted undo
     #[arg(long, value_name = "REVISION")]
@@ -95,10 +96,18 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn undo(args: &Args) -> anyhow::Result<()> {
+    refuse_empty_namespace(&args.globals)?;
+    ensure!(
+        !args.files.recursive || !args.files.is_empty(),
+        "--recursive needs --filename"
+    );
     let session = Session::open(&args.globals)?;
     let selection = Box::pin(selection(&session, args)).await?;
     let prepared = Box::pin(trierarch_history::prepare_batch(&session.client, &selection)).await;
     let mut batch = prepared.map_err(kubectl_error)?;
+    if session.namespace_given && matches!(selection, Selection::Group(_)) {
+        ensure_within(&batch.steps, &session.namespace)?;
+    }
     if !args.files.is_empty() {
         batch.resume_command = resume_with_files(&session, &args.files, batch.last_revision);
     }
@@ -136,6 +145,19 @@ async fn undo(args: &Args) -> anyhow::Result<()> {
             .map(|conflict| conflict + " That change is overwritten."),
     );
     Box::pin(apply(&session, &batch, args)).await
+}
+
+/// Fails if the undo of an ID would write to another namespace than the one that the user has named.
+fn ensure_within(steps: &[Step], namespace: &str) -> anyhow::Result<()> {
+    for Step { target, .. } in steps {
+        if let Some(other) = target.namespace.as_ref().filter(|other| *other != namespace) {
+            bail!(
+                "nothing was changed, because this ID includes {target} in the namespace {other}: leave out \
+                 --namespace, or use an ID from `trierarch changes -n {namespace}`"
+            );
+        }
+    }
+    Ok(())
 }
 
 async fn apply(session: &Session, batch: &Batch, args: &Args) -> anyhow::Result<()> {
