@@ -280,7 +280,9 @@ fn an_unreadable_transfer_is_not_replaced_and_keeps_its_backup() {
     let name = world.request("monday", json!({"overwrite": ["a"]}));
 
     let newer = json!({"phase": "OfALaterRelease", "source": {"backup": "sunday"}});
-    world.annotate("a", json!({ANNOTATION: newer.to_string()}));
+    world.cluster.change(&ObjectKey::new(VOLUMES, "", "a"), |volume| {
+        volume["metadata"]["annotations"][ANNOTATION] = newer.to_string().into();
+    });
     world.wait(7200);
 
     assert_eq!(world.transfer("a"), None);

@@ -73,6 +73,7 @@ impl World {
             "metadata": {"name": name, "annotations": {SELECTED_NODE: "n1"}}, "spec": {"volumeName": name},
         }));
         let mut spec = json!({"claimRef": {"namespace": "default", "name": name, "uid": claim.uid.0}, "csi": {"driver": BUILT_IN}});
+        spec["persistentVolumeReclaimPolicy"] = "Delete".into();
         transfer::relocate(&mut spec, "n1", name);
         self.cluster
             .add(json!({"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec}));
