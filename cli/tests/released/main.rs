@@ -7,6 +7,7 @@
 
 #[path = "../support/mod.rs"]
 mod support;
+mod volumes;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -67,10 +68,10 @@ tests_of_release!(release_5025015, "5025015");
 tests_of_release!(release_1947cde7, "1947cde7");
 tests_of_release!(release_b3795c48, "b3795c48");
 
-fn unpacked(release: &Release) -> (TempDir, Bundle) {
+fn unpacked(archive: &[u8]) -> (TempDir, Bundle) {
     let _installed = rustls::crypto::ring::default_provider().install_default();
     let dir = tempfile::tempdir().unwrap();
-    tar::Archive::new(zstd::Decoder::new(release.stored).unwrap())
+    tar::Archive::new(zstd::Decoder::new(archive).unwrap())
         .unpack(dir.path())
         .unwrap();
     let bundle = pki::load_bundle(&dir.path().join("master")).unwrap().unwrap();
@@ -149,12 +150,12 @@ async fn assert_data_intact(release: &Release, master: &Master, dir: &Path, bund
 }
 
 async fn a_data_directory_opens_whole(release: &Release) {
-    let (dir, bundle) = unpacked(release);
+    let (dir, bundle) = unpacked(release.stored);
     assert_data_intact(release, &Master::start(dir.path(), "master", &[]), dir.path(), &bundle).await;
 }
 
 async fn a_backup_is_restored_whole(release: &Release) {
-    let (dir, bundle) = unpacked(release);
+    let (dir, bundle) = unpacked(release.stored);
     trierarch(dir.path(), "raft backup verify backup");
     trierarch(
         dir.path(),
@@ -173,7 +174,7 @@ async fn a_backup_is_restored_whole(release: &Release) {
 }
 
 fn an_image_store_gives_the_same_images(release: &Release) {
-    let (dir, _) = unpacked(release);
+    let (dir, _) = unpacked(release.stored);
     let read = |name: &str| std::fs::read(dir.path().join(name)).unwrap();
     assert_eq!(
         trierarch(dir.path(), "images --data-dir machine"),
@@ -187,7 +188,7 @@ fn an_image_store_gives_the_same_images(release: &Release) {
 }
 
 async fn every_resource_and_route_is_still_served(release: &Release) {
-    let (dir, bundle) = unpacked(release);
+    let (dir, bundle) = unpacked(release.stored);
     let master = Master::start(
         dir.path(),
         "master",

@@ -20,6 +20,7 @@ mod kills;
 #[allow(dead_code, reason = "the suite `why` uses the rest")]
 #[path = "../why/objects.rs"]
 mod objects;
+mod released;
 mod s3;
 mod schedules;
 mod tenants;
@@ -62,6 +63,7 @@ const CONCURRENT: &[Test] = named![
     databases::sqlite,
     files::copy_and_overwrite,
     failures::damaged_pack,
+    released::backup_and_kept_volume,
     tenants::own_namespace,
     tenants::other_namespace,
     tenants::earlier_namespace,
