@@ -133,7 +133,7 @@ pub(super) fn of(restore: &Object, view: &dyn Snapshot) -> Vec<(RestoredClaim, S
     states
 }
 
-/// Returns a volume's transfer. One that cannot be read counts as the running transfer `id`, with the error as its step.
+/// Returns a volume's transfer. An unreadable one counts as the running transfer `id`, with the error as its step.
 fn transfer_of(volume: &Value, id: &str) -> Option<Transfer> {
     Transfer::of(volume).or_else(|| {
         let mut unknown = Transfer::default();

@@ -108,8 +108,8 @@ impl Transfer {
     }
 }
 
-/// Internal: returns an error message if a built-in volume has a transfer that cannot be read. Such a transfer may be in
-/// any phase, so nothing may act on the volume's data.
+/// Internal: returns an error message if a built-in volume has a transfer that cannot be read. Such a transfer may be
+/// in any phase, so nothing may act on the volume's data.
 #[doc(hidden)]
 pub fn unreadable(volume: &Value) -> Option<String> {
     built_in_node(volume)?;
