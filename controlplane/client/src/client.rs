@@ -427,8 +427,10 @@ impl Client {
     /// Like [`Client::raw`], but treats a status code of 400 or above as an error.
     ///
     /// # Errors
-    /// Returns [`Error::Api`] for such a status code and [`Error::Transport`] if no server responds.
+    /// Returns [`Error::Api`] for such a status code and [`Error::Transport`] if no server responds. Returns
+    /// [`Error::Config`] for a write whose path has the segment `.` or `..`, and for a deletion with an empty segment.
     pub async fn request(&self, request: Request) -> Result<Response, Error> {
+        crate::path_check::check(&request.method, &request.path)?;
         let response = self.raw(request).await?;
         if response.status.as_u16() < 400 {
             Ok(response)
@@ -461,6 +463,7 @@ impl Client {
         ),
         Error,
     > {
+        crate::path_check::check(&request.method, &request.path)?;
         let (response, server) = self.send(&request, request.timeout, head_timeout).await?;
         let status = response.status();
         if status.as_u16() >= 400 {

@@ -13,6 +13,7 @@ pub mod freshness;
 pub mod join;
 pub mod kubeconfig;
 pub mod observer;
+mod path_check;
 mod pool;
 pub mod reflector;
 pub mod relays;
