@@ -9,6 +9,7 @@ use serde_json::Value;
 use trierarch_client::Request;
 
 use super::errors::NoResource;
+use super::path_segment::Name;
 use super::print::name;
 use super::session::Session;
 
@@ -68,8 +69,14 @@ impl Resource {
         self.verbs.iter().any(|supported| supported == verb)
     }
 
-    /// Returns the URL path of an object, or of the collection if `name` is empty.
-    pub fn path(&self, namespace: Option<&str>, name: &str) -> String {
+    /// Returns the URL path of an object.
+    pub(crate) fn object_path(&self, namespace: Option<&str>, name: &Name) -> String {
+        format!("{}/{}", self.collection_path(namespace), escape(name))
+    }
+
+    /// Returns the URL path of all objects in a namespace, or in all namespaces. This is internal to Trierarch.
+    #[doc(hidden)]
+    pub fn collection_path(&self, namespace: Option<&str>) -> String {
         let mut path = if self.group.is_empty() {
             format!("/api/{}", self.version)
         } else {
@@ -83,10 +90,6 @@ impl Resource {
         }
         path.push('/');
         path.push_str(&self.plural);
-        if !name.is_empty() {
-            path.push('/');
-            path.push_str(&escape(name));
-        }
         path
     }
 }
@@ -262,7 +265,10 @@ impl Discovery {
                 .find(|resource| matches(resource, name) && resource.group.starts_with(group))
                 .cloned()
         });
-        found.ok_or_else(|| NoResource(word.to_owned()))
+        // A server may leave singular names empty.
+        found
+            .filter(|_| !name.is_empty())
+            .ok_or_else(|| NoResource(word.to_owned()))
     }
 
     /// Returns the resource for an object's `apiVersion` and `kind`.
@@ -371,6 +377,7 @@ pub mod tests {
     }
 
     #[test]
+    #[expect(deprecated, reason = "the released method must keep its results")]
     fn resource_paths() {
         let discovery = sample_discovery();
         let path_of = |word: &str, namespace: Option<&str>, name: &str| {

@@ -84,13 +84,13 @@ pub struct Globals {
     /// Treat warnings from the server as errors
     #[arg(long, bool_flag(false), global = true, hide_short_help = true)]
     pub warnings_as_errors: bool,
-    /// Accepted for compatibility and ignored: discovery data is never cached
+    /// Directory for cached data; this kubectl caches nothing
     #[arg(long, global = true, value_name = "DIR", hide = true)]
     pub cache_dir: Option<String>,
-    /// Accepted for compatibility and ignored: compression is never requested
+    /// Do not request compressed responses; this kubectl never requests them
     #[arg(long, bool_flag(false), global = true, hide = true)]
     pub disable_compression: bool,
-    /// Accepted for compatibility and ignored
+    /// Fail unless the server has the same version as this client
     #[arg(long, bool_flag(false), global = true, hide = true)]
     pub match_server_version: bool,
 }
@@ -107,5 +107,33 @@ impl Globals {
         } else {
             trierarch_console::duration::parse_seconds_or_go(&self.request_timeout)
         }
+    }
+}
+
+/// The value of `--insecure-skip-tls-verify` if the command line has one. [`Globals`] cannot tell an explicit `false`
+/// from the default.
+#[derive(Clone, Copy, Debug)]
+pub struct GivenInsecure(pub Option<bool>);
+
+impl clap::FromArgMatches for GivenInsecure {
+    fn from_arg_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
+        let id = "insecure_skip_tls_verify";
+        let is_given = matches.value_source(id) == Some(clap::parser::ValueSource::CommandLine);
+        Ok(Self(is_given.then(|| matches.get_flag(id))))
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+impl clap::Args for GivenInsecure {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        command
     }
 }

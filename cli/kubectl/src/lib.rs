@@ -14,6 +14,8 @@
 mod bool_flag;
 mod commands;
 mod config;
+mod deletion;
+mod deprecated;
 mod describe;
 mod discovery;
 mod drain;
@@ -24,8 +26,11 @@ mod last_applied;
 mod local_cluster;
 mod manifest;
 mod mutate;
+mod path_segment;
 mod pods;
 mod print;
+mod raw;
+mod recreate;
 mod remote;
 mod select;
 mod session;
@@ -282,7 +287,13 @@ async fn dispatch(mut args: Args) -> anyhow::Result<()> {
         KubectlCommand::Proxy(_) => return unsupported("proxy"),
         verb => verb,
     };
+    // As in the real kubectl, an empty namespace means that of the context.
+    args.globals.namespace.take_if(|namespace| namespace.is_empty());
+    let must_match_version = std::mem::take(&mut args.globals.match_server_version);
     let session = Session::open(&args.globals)?;
+    if must_match_version {
+        Box::pin(commands::info::check_server_version(&session)).await?;
+    }
     // Boxed, because the combined future of all commands is large.
     Box::pin(run_with_session(&session, subcommand)).await?;
     if session.globals.warnings_as_errors && session.warnings() > 0 {

@@ -37,8 +37,8 @@ impl DryRunArgs {
     /// # Errors
     /// Returns an error, worded as in kubectl, for an unknown value.
     pub fn parse(&self) -> anyhow::Result<DryRun> {
-        Ok(match self.dry_run.as_str() {
-            "" | "none" | "false" => DryRun::No,
+        Ok(match canonical(&self.dry_run) {
+            "none" | "false" => DryRun::No,
             "client" => DryRun::Client,
             "server" => DryRun::Server,
             "unchanged" | "true" => {
@@ -55,19 +55,31 @@ impl DryRunArgs {
 /// `--validate`.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct ValidateArgs {
-    /// How to handle unknown and duplicate fields: strict (reject the request), warn or ignore
-    #[arg(long, value_name = "strict|warn|ignore", num_args = 0..=1, require_equals = true, default_missing_value = "strict", default_value = "strict")]
-    validate: String,
+    /// How to handle unknown and duplicate fields: strict (reject the request), warn or ignore [default: strict]
+    #[arg(long, value_name = "strict|warn|ignore", num_args = 0..=1, require_equals = true, default_missing_value = "strict")]
+    validate: Option<String>,
 }
 
 impl ValidateArgs {
+    /// Adds `fieldValidation` to the path of `--raw` if the flag is given.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`ValidateArgs::parse`].
+    pub fn add_to(&self, path: &str) -> anyhow::Result<String> {
+        if self.validate.is_none() {
+            return Ok(path.to_owned());
+        }
+        let separator = if path.contains('?') { '&' } else { '?' };
+        Ok(format!("{path}{separator}fieldValidation={}", self.parse()?))
+    }
+
     /// Returns the value of the request's `fieldValidation` parameter.
     ///
     /// # Errors
     /// Returns an error, worded as in kubectl, for an unknown value.
     pub fn parse(&self) -> anyhow::Result<&'static str> {
-        Ok(match self.validate.as_str() {
-            "" | "strict" | "true" => "Strict",
+        Ok(match canonical(self.validate.as_deref().unwrap_or("strict")) {
+            "strict" | "true" => "Strict",
             "warn" => "Warn",
             "ignore" | "false" => "Ignore",
             other => {
@@ -77,7 +89,16 @@ impl ValidateArgs {
     }
 }
 
-/// Builds the query string of a write request.
+/// Returns `true` or `false` for any spelling of a boolean, and other text unchanged.
+fn canonical(text: &str) -> &str {
+    match trierarch_primitives::boolean::parse(text) {
+        Some(true) => "true",
+        Some(false) => "false",
+        None => text,
+    }
+}
+
+/// Builds the query string of a write request other than a deletion.
 pub fn query(dry_run: DryRun, manager: &str, validation: &str) -> String {
     let mut parts = Vec::new();
     if dry_run == DryRun::Server {
@@ -94,6 +115,25 @@ pub fn query(dry_run: DryRun, manager: &str, validation: &str) -> String {
     } else {
         format!("?{}", parts.join("&"))
     }
+}
+
+/// Creates an object in a collection and returns it as it was stored.
+///
+/// # Errors
+/// Returns the same errors as [`Session::json`].
+pub async fn create(session: &Session, collection: &str, query: &str, object: &Value) -> anyhow::Result<Value> {
+    // A saved copy of an object has a resource version, which the server refuses in a new object.
+    let mut object = object.clone();
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.remove("resourceVersion");
+    }
+    session
+        .json(Request::json(
+            http::Method::POST,
+            format!("{collection}{query}"),
+            &object,
+        ))
+        .await
 }
 
 /// Sends a patch and returns the updated object.
@@ -126,6 +166,9 @@ impl Report {
     /// # Errors
     /// Returns an error if `-o` is not a valid output format.
     pub fn new(output: &OutputArgs, dry_run: DryRun) -> anyhow::Result<Self> {
+        if output.is_wide() {
+            bail!("unable to match a printer suitable for the output format \"wide\": this command prints no table");
+        }
         Ok(Self {
             printer: output.printer()?,
             show_managed_fields: output.show_managed_fields,
@@ -185,10 +228,10 @@ mod tests {
             (dry("none").expect("fine"), dry("server").expect("fine")),
             (DryRun::No, DryRun::Server)
         );
-        assert!(dry("x").is_err());
+        assert!(dry("x").is_err() && dry("").is_err());
         let validate = |text: &str| {
             ValidateArgs {
-                validate: text.to_owned(),
+                validate: Some(text.to_owned()),
             }
             .parse()
         };

@@ -7,7 +7,9 @@ use serde_json::Value;
 use trierarch_console::output::note;
 
 use super::discovery::escape;
-use super::select::{self, FetchedObject, ListFilter, ObjectSelection};
+use super::manifest::FileArgs;
+use super::path_segment::Name;
+use super::select::{self, FetchedObject, ListFilter, Selector, Targets};
 use super::session::Session;
 use super::waiting::{self, CheckOutcome};
 
@@ -30,7 +32,7 @@ pub async fn resolve_pod(session: &Session, argument: &str, timeout: Duration) -
             .get(&format!(
                 "/api/v1/namespaces/{}/pods/{}",
                 session.namespace,
-                escape(name)
+                escape(&Name::new(name)?)
             ))
             .await;
     }
@@ -44,7 +46,7 @@ pub async fn resolve_pod(session: &Session, argument: &str, timeout: Duration) -
     };
     let path = format!("/api/v1/namespaces/{}/pods", session.namespace);
     let filter = ListFilter {
-        labels: Some(selector),
+        labels: Selector::labels(&selector),
         ..ListFilter::default()
     };
     let poll = async {
@@ -86,7 +88,7 @@ pub async fn resolve_pods(session: &Session, argument: &str) -> anyhow::Result<V
 pub async fn by_labels(session: &Session, selector: &str) -> anyhow::Result<Vec<Value>> {
     let path = format!("/api/v1/namespaces/{}/pods", session.namespace);
     let filter = ListFilter {
-        labels: Some(selector.to_owned()),
+        labels: Selector::labels(selector),
         ..ListFilter::default()
     };
     let mut list = select::list(session, &path, &filter, None, "").await?;
@@ -98,15 +100,14 @@ pub async fn by_labels(session: &Session, selector: &str) -> anyhow::Result<Vec<
 /// # Errors
 /// Returns an error if the object does not exist or cannot be read.
 pub async fn fetch_object(session: &Session, word: &str) -> anyhow::Result<FetchedObject> {
-    let discovery = session.discovery().await?;
     let word = if word.contains('/') {
         word.to_owned()
     } else {
         format!("pods/{word}")
     };
-    let wanted: Vec<ObjectSelection> =
-        select::from_arguments(&discovery, &[word], &session.namespace, &ListFilter::default())?;
-    let (mut found, mut failures) = select::fetch(session, wanted, &ListFilter::default()).await;
+    let (mut found, mut failures) = Targets::new(&[word], &FileArgs::default(), &ListFilter::default())
+        .find(session)
+        .await?;
     match (found.pop(), failures.pop()) {
         (Some(found), _) => Ok(found),
         (None, Some(error)) => Err(error),
@@ -272,13 +273,7 @@ pub async fn until_running(
     accept_completed: bool,
 ) -> anyhow::Result<Value> {
     let discovery = session.discovery().await?;
-    let target = FetchedObject {
-        resource: discovery.resource("pods")?,
-        namespace: pod["metadata"]["namespace"].as_str().map(str::to_owned),
-        name: pod["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
-        object: Value::Null,
-        source: None,
-    };
+    let target = FetchedObject::new(discovery.resource("pods")?, pod.clone())?;
     waiting::until(session, &target, timeout, |current| {
         Ok(
             match current.map(|pod| pod["status"]["phase"].as_str().unwrap_or_default()) {

@@ -38,9 +38,14 @@ impl Session {
     /// Reads the configuration and builds the client. No request is sent yet.
     ///
     /// # Errors
-    /// Returns the same errors as [`config::connect`].
+    /// Returns the same errors as [`config::connect`], or an error if the namespace is empty or invalid.
     pub fn open(globals: &Globals) -> anyhow::Result<Self> {
+        anyhow::ensure!(
+            !globals.match_server_version,
+            "--match-server-version works only with kubectl commands"
+        );
         let Connection { client, namespace } = config::connect(globals)?;
+        crate::path_segment::check_namespace(&namespace)?;
         Ok(Self {
             client,
             namespace,

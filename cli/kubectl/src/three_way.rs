@@ -46,6 +46,25 @@ pub fn replaces_a_list(patch: &Value) -> bool {
     }
 }
 
+/// Returns the paths of the fields in which `current` differs both from `original` and from `patched`: those that a patch
+/// overwrites after another client has changed them. A list counts as one field.
+pub fn overwritten_fields(original: &Value, current: &Value, patched: &Value) -> Vec<String> {
+    if current == original || current == patched {
+        return Vec::new();
+    }
+    let (Some(before), Some(after)) = (current.as_object(), patched.as_object()) else {
+        return vec![String::new()];
+    };
+
+    let added = after.keys().filter(|key| !before.contains_key(*key));
+    let mut paths = Vec::new();
+    for key in before.keys().chain(added) {
+        let inner = overwritten_fields(&original[key], &current[key], &patched[key]);
+        paths.extend(inner.iter().map(|path| format!(".{key}{path}")));
+    }
+    paths
+}
+
 type Members = Map<String, Value>;
 
 fn diff_maps(schema: Option<&Schema>, original: &Members, modified: &Members, current: &Members) -> Members {

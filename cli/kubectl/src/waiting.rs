@@ -41,7 +41,7 @@ pub async fn until(
     let watch_loop = async {
         loop {
             let selector = escape(&format!("metadata.name={}", target.name));
-            let collection = target.resource.path(target.namespace.as_deref(), "");
+            let collection = target.collection_path();
             let mut list = session.get(&format!("{collection}?fieldSelector={selector}")).await?;
             let current = super::select::items_of(&target.resource, &mut list).into_iter().next();
             if let Some(outcome) = finish_if_done(check(current.as_ref())?, current)? {

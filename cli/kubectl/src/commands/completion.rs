@@ -305,7 +305,7 @@ async fn candidates(globals: &Globals, source: CompletionSource) -> anyhow::Resu
         CompletionSource::Names { kind, with_type } => {
             let session = Session::open(globals)?;
             let resource = session.discovery().await?.resource(&kind)?;
-            let list = session.get(&resource.path(Some(&session.namespace), "")).await?;
+            let list = session.get(&resource.collection_path(Some(&session.namespace))).await?;
             Ok(names(&list)
                 .into_iter()
                 .map(|name| if with_type { format!("{kind}/{name}") } else { name })

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use base64::Engine as _;
 use serde_json::{Map, Value, json};
 use trierarch_console::output::{emit, line};
@@ -10,7 +10,7 @@ use trierarch_console::tabs;
 
 use crate::bool_flag::BoolFlag as _;
 use crate::config;
-use crate::globals::Globals;
+use crate::globals::{GivenInsecure, Globals};
 use crate::print::{OutputArgs, yaml};
 
 /// Arguments of `config`.
@@ -81,6 +81,8 @@ enum Action {
         /// URL of the http, https or socks5 proxy for requests to this cluster
         #[arg(long, value_name = "URL")]
         proxy_url: Option<String>,
+        #[command(flatten)]
+        insecure: GivenInsecure,
         /// Embed the --certificate-authority file in the kubeconfig
         #[arg(long, bool_flag(false))]
         embed_certs: bool,
@@ -199,8 +201,9 @@ pub fn run(globals: &Globals, args: Args) -> anyhow::Result<()> {
         Action::SetCluster {
             name,
             proxy_url,
+            insecure,
             embed_certs,
-        } => set_cluster(globals, &paths, &name, proxy_url, embed_certs),
+        } => set_cluster(globals, &paths, &name, proxy_url, insecure, embed_certs),
         Action::SetCredentials { name, embed_certs } => set_credentials(globals, &paths, &name, embed_certs),
         Action::DeleteContext { name } => {
             let path = file_of_entry(&paths, "contexts", &name);
@@ -224,6 +227,7 @@ pub fn run(globals: &Globals, args: Args) -> anyhow::Result<()> {
         }
         Action::RenameContext { old, new } => rename_context(&paths, &merged, &old, &new),
         Action::Set { path, value } => {
+            ensure!(!value.is_empty(), "you cannot use set to unset a property");
             set(&paths, &path, Some(&value))?;
             line(format!("Property {path:?} set."))
         }
@@ -253,8 +257,19 @@ fn set_cluster(
     paths: &[PathBuf],
     name: &str,
     proxy_url: Option<String>,
+    GivenInsecure(insecure): GivenInsecure,
     embed_certs: bool,
 ) -> anyhow::Result<()> {
+    let has_authority = globals.certificate_authority.is_some();
+    ensure!(
+        has_authority || !embed_certs,
+        "you must specify a --certificate-authority to embed"
+    );
+    ensure!(
+        !has_authority || insecure != Some(true),
+        "you cannot specify a certificate authority and insecure mode at the same time"
+    );
+
     let mut fields = specified_fields([
         ("server", &globals.server),
         ("tls-server-name", &globals.tls_server_name),
@@ -266,14 +281,27 @@ fn set_cluster(
         globals.certificate_authority.as_ref(),
         embed_certs,
     )?;
-    if globals.insecure_skip_tls_verify {
-        fields.insert("insecure-skip-tls-verify".to_owned(), json!(true));
+    if insecure.is_some() || has_authority {
+        fields.insert(
+            "insecure-skip-tls-verify".to_owned(),
+            json!(insecure.filter(|is_set| *is_set)),
+        );
     }
     upsert_entry(paths, "clusters", "cluster", name, fields)?;
     line(format!("Cluster {name:?} set."))
 }
 
 fn set_credentials(globals: &Globals, paths: &[PathBuf], name: &str, embed_certs: bool) -> anyhow::Result<()> {
+    let is_set = |flag: &Option<String>| flag.as_ref().is_some_and(|text| !text.is_empty());
+    ensure!(
+        !embed_certs || is_set(&globals.client_certificate) || is_set(&globals.client_key),
+        "you must specify a --client-certificate or --client-key to embed"
+    );
+    ensure!(
+        !(is_set(&globals.token) && (is_set(&globals.username) || is_set(&globals.password))),
+        "you cannot specify more than one authentication method at the same time: --token, --username/--password"
+    );
+
     let mut fields = specified_fields([
         ("token", &globals.token),
         ("username", &globals.username),
@@ -291,6 +319,7 @@ fn set_credentials(globals: &Globals, paths: &[PathBuf], name: &str, embed_certs
 }
 
 fn rename_context(paths: &[PathBuf], merged: &Value, old: &str, new: &str) -> anyhow::Result<()> {
+    ensure!(!new.is_empty(), "You must specify a new non-empty context name");
     if entry(merged, "contexts", old).is_none() {
         bail!(
             "cannot rename the context {old:?}, it's not in {}",
@@ -349,6 +378,10 @@ fn get_contexts(
     output: Option<&str>,
     no_headers: bool,
 ) -> anyhow::Result<()> {
+    ensure!(
+        matches!(output, None | Some("" | "name")),
+        "--output must be 'name' for kubectl config get-contexts"
+    );
     let mut contexts: Vec<&Value> = merged["contexts"].as_array().into_iter().flatten().collect();
     contexts.sort_by_key(|entry| entry["name"].as_str().unwrap_or_default().to_owned());
     for name in wanted {
@@ -481,6 +514,8 @@ fn set_file_field(
     embed: bool,
 ) -> anyhow::Result<()> {
     if let Some(path) = path {
+        // Data that is already embedded would take precedence over a new path.
+        fields.extend([name.to_owned(), format!("{name}-data")].map(|field| (field, Value::Null)));
         if embed {
             fields.insert(format!("{name}-data"), json!(read_base64(path)?));
         } else {
@@ -531,6 +566,7 @@ fn upsert_entry(
     name: &str,
     fields: Map<String, Value>,
 ) -> anyhow::Result<()> {
+    ensure!(!name.is_empty(), "you must specify a non-empty {entry_key} name");
     edit_file(
         paths,
         |file| entry(file, section, name).is_some(),
@@ -550,6 +586,9 @@ fn upsert_entry(
                 }
                 for (field, value) in &fields {
                     entry[entry_key][field] = value.clone();
+                }
+                if let Some(settings) = entry[entry_key].as_object_mut() {
+                    settings.retain(|_, value| !value.is_null());
                 }
             }
         },
@@ -598,6 +637,10 @@ fn set(paths: &[PathBuf], path: &str, value: Option<&str>) -> anyhow::Result<()>
     let Some((name, field)) = rest.rsplit_once('.') else {
         bail!("property path {path} must include an entry name and a field, such as contexts.lab.namespace")
     };
+    ensure!(
+        section != "contexts" || ["cluster", "user", "namespace", "extensions"].contains(&field),
+        "unable to parse {path} at {field}: a context has cluster, user and namespace"
+    );
     match value {
         Some(value) => upsert_entry(
             paths,

@@ -10,11 +10,12 @@ use trierarch_console::duration;
 use trierarch_console::output::{line, note};
 
 use crate::bool_flag::BoolFlag as _;
-use crate::discovery::escape;
+use crate::deletion::Deletion;
 use crate::drain::DrainConcerns;
+use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
 use crate::print::OutputArgs;
-use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, ObjectSelection};
+use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, Selector, Targets};
 use crate::session::Session;
 use crate::{errors, waiting};
 
@@ -42,9 +43,11 @@ async fn find_nodes(
     session: &Session,
     verb: &'static str,
     names: &[String],
-    selector: Option<&String>,
+    selector: Option<&str>,
+    all: bool,
 ) -> anyhow::Result<(Vec<FetchedObject>, Vec<anyhow::Error>)> {
-    if names.is_empty() && selector.is_none() {
+    let selector = selector.and_then(Selector::labels);
+    if names.is_empty() && selector.is_none() && !all {
         return Err(errors::Usage {
             verb,
             message: format!("error: USAGE: {verb} NODE [flags]"),
@@ -54,35 +57,20 @@ async fn find_nodes(
     if !names.is_empty() && selector.is_some() {
         bail!("error: cannot specify both a node name and a --selector option");
     }
-    let node = session.discovery().await?.resource("nodes")?;
+
     let filter = ListFilter {
-        labels: selector.cloned(),
+        labels: selector,
+        all,
         chunk: DEFAULT_PAGE_SIZE,
         ..ListFilter::default()
     };
-    let wanted = if names.is_empty() {
-        vec![ObjectSelection::All {
-            resource: node,
-            namespace: None,
-        }]
-    } else {
-        let strip_type_prefix = |name: &String| {
-            name.strip_prefix("node/")
-                .or_else(|| name.strip_prefix("nodes/"))
-                .unwrap_or(name)
-                .to_owned()
-        };
-        names
-            .iter()
-            .map(|name| ObjectSelection::One {
-                resource: node.clone(),
-                namespace: None,
-                name: strip_type_prefix(name),
-                given: None,
-            })
-            .collect()
-    };
-    Ok(select::fetch(session, wanted, &filter).await)
+    let names = names.iter().map(|name| {
+        name.strip_prefix("node/")
+            .or_else(|| name.strip_prefix("nodes/"))
+            .unwrap_or(name)
+    });
+    let words: Vec<String> = ["nodes"].into_iter().chain(names).map(str::to_owned).collect();
+    Targets::new(&words, &FileArgs::default(), &filter).find(session).await
 }
 
 /// Cordons or uncordons nodes.
@@ -91,13 +79,16 @@ async fn find_nodes(
 /// Returns the errors for all nodes, worded as in kubectl. One failure does not stop the remaining nodes.
 pub async fn cordon(session: &Session, args: CordonArgs, unschedulable: bool) -> anyhow::Result<()> {
     let dry_run = args.dry_run.parse()?;
-    let (found, mut failures) = find_nodes(
+    let (found, failures) = find_nodes(
         session,
         if unschedulable { "cordon" } else { "uncordon" },
         &args.nodes,
-        args.selector.as_ref(),
+        args.selector.as_deref(),
+        false,
     )
     .await?;
+    errors::aggregate(failures)?;
+    let mut failures = Vec::new();
     for node in &found {
         if let Err(error) = set_unschedulable(session, node, unschedulable, dry_run).await {
             failures.push(error);
@@ -210,11 +201,20 @@ fn drain_action(pod: &Value, args: &DrainArgs) -> DrainAction {
 /// is evicted.
 pub async fn drain(session: &Session, args: DrainArgs) -> anyhow::Result<()> {
     let dry_run = args.dry_run.parse()?;
+    if args
+        .pod_selector
+        .as_ref()
+        .is_some_and(|text| trierarch_api::LabelSelector::parse(text).is_err())
+    {
+        bail!("--pod-selector=<pod_selector> must be a valid label selector");
+    }
     let timeout = match duration::parse(&args.timeout)? {
         Duration::ZERO => MAX_TIMEOUT,
         limit => limit,
     };
-    let (found, mut failures) = find_nodes(session, "drain", &args.nodes, args.selector.as_ref()).await?;
+    let (found, failures) = find_nodes(session, "drain", &args.nodes, args.selector.as_deref(), false).await?;
+    errors::aggregate(failures)?;
+    let mut failures = Vec::new();
     for node in &found {
         set_unschedulable(session, node, true, dry_run).await?;
     }
@@ -246,8 +246,8 @@ pub async fn drain(session: &Session, args: DrainArgs) -> anyhow::Result<()> {
 
 async fn drain_node(session: &Session, node: &FetchedObject, args: &DrainArgs, dry_run: DryRun) -> anyhow::Result<()> {
     let filter = ListFilter {
-        labels: args.pod_selector.clone(),
-        fields: Some(format!("spec.nodeName={}", node.name)),
+        labels: args.pod_selector.as_deref().and_then(Selector::labels),
+        fields: Selector::fields(&format!("spec.nodeName={}", node.name)),
         chunk: DEFAULT_PAGE_SIZE,
         ..ListFilter::default()
     };
@@ -305,17 +305,10 @@ async fn drain_node(session: &Session, node: &FetchedObject, args: &DrainArgs, d
         if dry_run == DryRun::Client {
             continue;
         }
-        evict_or_delete(session, args, &namespace, &name, dry_run).await?;
-        waiting_for.push((
-            FetchedObject {
-                resource: pod_resource.clone(),
-                namespace: Some(namespace),
-                name,
-                object: Value::Null,
-                source: None,
-            },
-            text("uid"),
-        ));
+        let uid = text("uid");
+        let target = FetchedObject::new(pod_resource.clone(), pod)?;
+        evict_or_delete(session, args, &target, dry_run).await?;
+        waiting_for.push((target, uid));
     }
     if dry_run != DryRun::No {
         return Ok(());
@@ -334,28 +327,22 @@ async fn drain_node(session: &Session, node: &FetchedObject, args: &DrainArgs, d
 async fn evict_or_delete(
     session: &Session,
     args: &DrainArgs,
-    namespace: &str,
-    name: &str,
+    pod: &FetchedObject,
     dry_run: DryRun,
 ) -> anyhow::Result<()> {
-    let path = format!("/api/v1/namespaces/{}/pods/{}", escape(namespace), escape(name));
-    let mut options = json!({});
-    if args.grace_period >= 0 {
-        options["gracePeriodSeconds"] = json!(args.grace_period);
-    }
+    let deletion = Deletion {
+        grace_period_seconds: args.grace_period,
+        dry_run,
+        ..Deletion::default()
+    };
     if args.disable_eviction {
-        session
-            .json(Request::json(
-                http::Method::DELETE,
-                format!("{path}{}", mutate::query(dry_run, "", "")),
-                &options,
-            ))
-            .await?;
-        return Ok(());
+        return session.send(deletion.request(pod)).await.map(drop);
     }
-    if dry_run == DryRun::Server {
-        options["dryRun"] = json!(["All"]);
-    }
+
+    let path = pod.path();
+    let name: &str = &pod.name;
+    let namespace = pod.namespace.as_deref().unwrap_or_default();
+    let options = deletion.options();
     let eviction = json!({"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name, "namespace": namespace}, "deleteOptions": options});
     loop {
         match session
@@ -413,8 +400,12 @@ fn parse_change(word: &str) -> anyhow::Result<Change> {
     let is_invalid_effect = |effect: &str| !["NoSchedule", "PreferNoSchedule", "NoExecute"].contains(&effect);
     if let Some(rest) = word.strip_suffix('-') {
         let (key, effect) = rest.split_once(':').unwrap_or((rest, ""));
+        // Without an effect, all taints with the key are removed, so neither `KEY:-` nor `KEY=VALUE-` may mean that.
+        if key.is_empty() || (key.contains('=') && !rest.contains(':')) {
+            bail!("invalid taint spec: {rest}");
+        }
         let key = key.split('=').next().unwrap_or_default();
-        if !effect.is_empty() && is_invalid_effect(effect) {
+        if rest.contains(':') && is_invalid_effect(effect) {
             bail!(
                 "invalid taint effect: {effect}, unsupported taint effect\nSee 'kubectl taint -h' for help and examples"
             );
@@ -436,6 +427,30 @@ fn parse_change(word: &str) -> anyhow::Result<Change> {
         value: value.to_owned(),
         effect: effect.to_owned(),
     })
+}
+
+/// Refuses a change that concerns the same taint as another change that sets it.
+fn check_conflicts(changes: &[Change]) -> anyhow::Result<()> {
+    for change in changes {
+        let Change::Set {
+            key: set_key,
+            effect: set_effect,
+            ..
+        } = change
+        else {
+            continue;
+        };
+        let overlapping =
+            changes
+                .iter()
+                .filter(|(Change::Set { key, effect, .. } | Change::Remove { key, effect })| {
+                    key == set_key && (effect.is_empty() || effect == set_effect)
+                });
+        if overlapping.count() > 1 {
+            bail!("can not modify the taint {set_key}:{set_effect} twice in the same command");
+        }
+    }
+    Ok(())
 }
 
 /// Returns the taints after the changes, and the operation to report, such as "tainted".
@@ -528,9 +543,8 @@ pub async fn taint(session: &Session, args: TaintArgs) -> anyhow::Result<()> {
         .iter()
         .map(|word| parse_change(word))
         .collect::<anyhow::Result<_>>()?;
-    let empty_selector = String::new();
-    let selector = args.selector.as_ref().or_else(|| args.all.then_some(&empty_selector));
-    let (found, mut failures) = find_nodes(session, "taint", names, selector).await?;
+    check_conflicts(&changes)?;
+    let (found, mut failures) = find_nodes(session, "taint", names, args.selector.as_deref(), args.all).await?;
     for node in found {
         let present = node.object["spec"]["taints"].as_array().cloned().unwrap_or_default();
         let outcome = async {

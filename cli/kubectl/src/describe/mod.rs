@@ -14,7 +14,7 @@ use trierarch_console::{clock, tabs};
 
 use super::discovery::escape;
 use super::pods;
-use super::select::{self, FetchedObject, ListFilter};
+use super::select::{self, FetchedObject, ListFilter, Selector};
 use super::session::Session;
 
 /// Returns the description of an object.
@@ -34,7 +34,7 @@ pub async fn describe(session: &Session, found: &FetchedObject, show_events: boo
                 found.name
             );
             let filter = ListFilter {
-                fields: Some(selector),
+                fields: Selector::fields(&selector),
                 ..ListFilter::default()
             };
             let node_pods = select::list(session, "/api/v1/pods", &filter, None, "").await.ok();
@@ -49,7 +49,7 @@ pub async fn describe(session: &Session, found: &FetchedObject, show_events: boo
         }
         ("", "Service") => {
             let filter = ListFilter {
-                labels: Some(format!("kubernetes.io/service-name={}", found.name)),
+                labels: Selector::labels(&format!("kubernetes.io/service-name={}", found.name)),
                 ..ListFilter::default()
             };
             let path = format!(
@@ -98,7 +98,7 @@ pub async fn describe(session: &Session, found: &FetchedObject, show_events: boo
                 Some(selector) => {
                     let path = format!("/api/v1/namespaces/{}/pods", namespace.unwrap_or_default());
                     let filter = ListFilter {
-                        labels: Some(selector),
+                        labels: Selector::labels(&selector),
                         ..ListFilter::default()
                     };
                     let list = select::list(session, &path, &filter, None, "").await?;
@@ -132,7 +132,7 @@ async fn list_owned(session: &Session, plural: &str, found: &FetchedObject) -> a
         session,
         &path,
         &ListFilter {
-            labels: Some(selector),
+            labels: Selector::labels(&selector),
             ..ListFilter::default()
         },
         None,
@@ -180,7 +180,7 @@ async fn events(session: &Session, found: &FetchedObject) -> Option<Value> {
         session,
         &path,
         &ListFilter {
-            fields: Some(terms.join(",")),
+            fields: Selector::fields(&terms.join(",")),
             chunk: select::DEFAULT_PAGE_SIZE,
             ..ListFilter::default()
         },

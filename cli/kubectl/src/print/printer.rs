@@ -53,7 +53,7 @@ impl OutputArgs {
     /// # Errors
     /// Returns an error, worded as in kubectl, for an unknown format or an invalid template.
     pub fn printer(&self) -> anyhow::Result<Option<Printer>> {
-        let Some(output) = self.output.as_deref() else {
+        let Some(output) = self.output.as_deref().filter(|format| !format.is_empty()) else {
             return match &self.template {
                 Some(template) if !template.is_empty() => Ok(Some(Printer::GoTemplate(
                     GoTemplate::parse(template)?,
@@ -81,6 +81,7 @@ impl OutputArgs {
             };
             argument
                 .clone()
+                .filter(|text| !text.is_empty())
                 .ok_or_else(|| anyhow::anyhow!("{format_label} format specified but no {what} given"))
         };
         Ok(Some(match format_name {

@@ -203,7 +203,7 @@ async fn post(
     object: &Value,
     query: &str,
 ) -> Result<Vec<String>, trierarch_client::Error> {
-    let collection = id.resource.path(Some(&id.namespace), "");
+    let collection = id.resource.collection_path(Some(&id.namespace));
     let path = format!("{collection}?{FIELD_MANAGER}&fieldValidation=Strict{query}");
     Ok(warnings(
         &client.request(Request::json(http::Method::POST, path, object)).await?,

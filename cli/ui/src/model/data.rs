@@ -130,7 +130,7 @@ impl Data {
     /// Returns an object, or `None` if it does not exist.
     pub fn object(&self, id: &ObjectId) -> Loaded<Option<&Value>> {
         let path = with_fields(
-            &id.resource.path(Some(&id.namespace), ""),
+            &id.resource.collection_path(Some(&id.namespace)),
             &[("metadata.name", &id.name)],
         );
         match self.objects(&path) {

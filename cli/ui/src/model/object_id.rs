@@ -35,7 +35,8 @@ impl ObjectId {
     }
 
     pub fn api_path(&self) -> String {
-        self.resource.path(Some(&self.namespace), &self.name)
+        let collection = self.resource.collection_path(Some(&self.namespace));
+        format!("{collection}/{}", trierarch_kubectl::escape(&self.name))
     }
 
     pub fn link(&self) -> String {

@@ -76,7 +76,7 @@ fn find(input: &Input<'_>, query: &str) -> Vec<Match> {
         {
             let table = input
                 .data
-                .table(&resource.path(Some(selected).filter(|name| !name.is_empty()), ""));
+                .table(&resource.collection_path(Some(selected).filter(|name| !name.is_empty())));
             for (namespace, name) in table.iter().flat_map(|table| table.rows.keys()) {
                 let detail = if namespace.is_empty() {
                     resource.kind.clone()

@@ -15,7 +15,7 @@ fn read<'d>(data: &'d Data, namespace: &str, kind: &str) -> Vec<&'d Value> {
     let Some(resource) = data.discovery().ok().and_then(|all| all.resource(&name).ok()) else {
         return Vec::new();
     };
-    let path = resource.path(Some(namespace).filter(|name| !name.is_empty()), "");
+    let path = resource.collection_path(Some(namespace).filter(|name| !name.is_empty()));
     data.objects(&path).unwrap_or_default()
 }
 

@@ -165,7 +165,9 @@ impl Args {
 ///
 /// # Errors
 /// Returns an error, worded as in kubectl, if the arguments are invalid or a pod or log cannot be read.
-pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
+pub async fn run(session: &Session, mut args: Args) -> anyhow::Result<()> {
+    args.selector
+        .take_if(|text| crate::select::Selector::labels(text).is_none());
     args.validate()?;
     let pods = find_pods(session, &args)
         .await

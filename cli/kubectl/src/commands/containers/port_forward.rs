@@ -134,13 +134,7 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     let pod_deleted = async {
         let uid = pod["metadata"]["uid"].as_str();
         let discovery = session.discovery().await?;
-        let target = crate::select::FetchedObject {
-            resource: discovery.resource("pods")?,
-            namespace: Some(session.namespace.clone()),
-            name: pod["metadata"]["name"].as_str().unwrap_or_default().to_owned(),
-            object: Value::Null,
-            source: None,
-        };
+        let target = crate::select::FetchedObject::new(discovery.resource("pods")?, pod.clone())?;
         crate::waiting::until_gone(session, &target, uid, Duration::from_secs(365 * 24 * 3600)).await
     };
     tokio::select! {

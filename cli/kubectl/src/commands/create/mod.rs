@@ -10,7 +10,6 @@ mod workload;
 use anyhow::bail;
 use serde_json::{Value, json};
 use trierarch_client::Request;
-use trierarch_console::output::emit;
 
 pub use self::workload::job_from_cron_job;
 use crate::bool_flag::BoolFlag as _;
@@ -47,7 +46,7 @@ pub struct Args {
     #[arg(short = 'l', long)]
     pub selector: Option<String>,
     /// Send the file unchanged in a POST request to this raw API path
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["selector", "output", "template", "save_config", "field_manager"])]
     pub raw: Option<String>,
 }
 
@@ -173,6 +172,8 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
 pub async fn create_generated(session: &Session, mut object: Value, common: &Common) -> anyhow::Result<()> {
     let dry_run = common.dry_run.parse()?;
     let report = Report::new(&common.output, dry_run)?;
+    let query = mutate::query(dry_run, &common.field_manager, common.validate.parse()?);
+    anyhow::ensure!(object["metadata"]["name"] != "", "name must be specified");
     // A client-side dry run without an explicit namespace does not need the server.
     let offline = dry_run == DryRun::Client && !session.namespace_given;
     let mut manifest = Loaded {
@@ -184,7 +185,7 @@ pub async fn create_generated(session: &Session, mut object: Value, common: &Com
         let discovery = session.discovery().await?;
         let (resource, namespace) =
             select::resolve_object(&discovery, &mut manifest, &session.namespace, session.namespace_given)?;
-        path = resource.path(namespace.as_deref(), "");
+        path = resource.collection_path(namespace.as_deref());
         if session.namespace_given || dry_run != DryRun::Client {
             object = manifest.object;
         }
@@ -195,7 +196,6 @@ pub async fn create_generated(session: &Session, mut object: Value, common: &Com
     if dry_run == DryRun::Client {
         return report.show(&object, "created");
     }
-    let query = mutate::query(dry_run, &common.field_manager, common.validate.parse()?);
     let stored = session
         .json(Request::json(http::Method::POST, format!("{path}{query}"), &object))
         .await
@@ -231,30 +231,20 @@ async fn from_files(session: &Session, args: &Args) -> anyhow::Result<()> {
     }
     let common = &args.common;
     let dry_run = common.dry_run.parse()?;
-    if let Some(path) = &args.raw {
-        let Some(file) = args.files.filename.first() else {
-            bail!("--raw requires a file: specify one with -f")
-        };
-        let text = if file == "-" {
-            trierarch_console::text_file::read_from(std::io::stdin())?
-        } else {
-            trierarch_console::text_file::read(file)?
-        };
-        let request = Request {
-            method: http::Method::POST,
-            content_type: Some("application/json".to_owned()),
-            body: Some(text.into()),
-            ..Request::get(path.clone())
-        };
-        return emit(&String::from_utf8_lossy(&session.send(request).await?.body));
-    }
     let report = Report::new(&common.output, dry_run)?;
     let query = mutate::query(dry_run, &common.field_manager, common.validate.parse()?);
-    let mut loaded = args.files.load()?;
-    if let Some(selector) = &args.selector {
-        let selector = trierarch_api::LabelSelector::parse(selector).map_err(|error| anyhow::anyhow!("{error}"))?;
-        loaded.retain(|one| selector.matches_json(&one.object["metadata"]["labels"]));
+    if let Some(path) = &args.raw {
+        return crate::raw::send(
+            session,
+            http::Method::POST,
+            &common.validate.add_to(path)?,
+            &args.files,
+            dry_run,
+        )
+        .await;
     }
+    let labels = args.selector.as_deref().and_then(select::Selector::labels);
+    let loaded = select::load(&args.files, labels.as_ref())?;
     if loaded.is_empty() {
         bail!("no objects passed to create");
     }
@@ -278,8 +268,14 @@ async fn from_files(session: &Session, args: &Args) -> anyhow::Result<()> {
             report.show(&object, "created")?;
             continue;
         }
-        let path = format!("{}{query}", resource.path(namespace.as_deref(), ""));
-        match session.json(Request::json(http::Method::POST, path, &object)).await {
+        match mutate::create(
+            session,
+            &resource.collection_path(namespace.as_deref()),
+            &query,
+            &object,
+        )
+        .await
+        {
             Ok(stored) => report.show(&stored, "created")?,
             Err(error) => failures.push(with_source(error, "creating", Some(&manifest.source))),
         }

@@ -51,7 +51,7 @@ pub struct ClusterRoleArgs {
 }
 
 async fn rules(session: &Session, args: &RuleArgs) -> anyhow::Result<Vec<Value>> {
-    if args.verb.is_empty() {
+    if args.verb.iter().all(String::is_empty) {
         bail!("at least one verb must be specified");
     }
     if args.resource.is_empty() {
@@ -64,15 +64,19 @@ async fn rules(session: &Session, args: &RuleArgs) -> anyhow::Result<Vec<Value>>
             .split_once('/')
             .map_or((word.as_str(), None), |(name, sub)| (name, Some(sub)));
         let (group, mut resource) = if name == "*" {
-            ("*".to_owned(), "*".to_owned())
+            (String::new(), "*".to_owned())
+        } else if let Some(group) = name.strip_prefix("*.") {
+            (group.to_owned(), "*".to_owned())
         } else {
             let found = discovery.resource(name)?;
+            check_verbs(&args.verb, &found)?;
             (found.group.clone(), found.plural.clone())
         };
-        if let Some(sub) = sub {
+        if let Some(sub) = sub.filter(|sub| !sub.is_empty()) {
             resource = format!("{resource}/{sub}");
         }
         match groups.iter_mut().find(|(known, _)| *known == group) {
+            Some((_, list)) if list.contains(&resource) => {}
             Some((_, list)) => list.push(resource),
             None => groups.push((group, vec![resource])),
         }
@@ -95,6 +99,26 @@ async fn rules(session: &Session, args: &RuleArgs) -> anyhow::Result<Vec<Value>>
         .collect())
 }
 
+/// Refuses a verb that has a meaning only for other resources.
+fn check_verbs(verbs: &[String], resource: &crate::Resource) -> anyhow::Result<()> {
+    for verb in verbs {
+        let plurals: &[&str] = match verb.as_str() {
+            "use" => &["podsecuritypolicies"],
+            "bind" | "escalate" => &["roles", "clusterroles"],
+            "impersonate" => &["serviceaccounts"],
+            _ => continue,
+        };
+        if !plurals.contains(&resource.plural.as_str()) {
+            bail!(
+                "can not perform '{verb}' on '{}' in group '{}'",
+                resource.plural,
+                resource.group
+            );
+        }
+    }
+    Ok(())
+}
+
 /// Builds the Role.
 ///
 /// # Errors
@@ -111,7 +135,14 @@ pub async fn role(session: &Session, args: &RoleArgs) -> anyhow::Result<Value> {
 /// Returns an error if a required flag is missing or a resource type does not exist.
 pub async fn cluster_role(session: &Session, args: &ClusterRoleArgs) -> anyhow::Result<Value> {
     let mut object = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole", "metadata": {"name": args.name}, "rules": null});
-    if let Some(labels) = &args.aggregation_rule {
+    if let Some(labels) = args.aggregation_rule.as_ref().filter(|text| !text.is_empty()) {
+        let rule = &args.rule;
+        if [&rule.verb, &rule.resource, &rule.resource_name, &args.non_resource_urls]
+            .iter()
+            .any(|list| !list.is_empty())
+        {
+            bail!("aggregation rule must be specified without nonResourceURLs, verbs, resources or resourceNames");
+        }
         object["aggregationRule"] =
             json!({"clusterRoleSelectors": [{"matchLabels": crate::commands::label::parse_pairs(labels)?}]});
         return Ok(object);
@@ -124,6 +155,17 @@ pub async fn cluster_role(session: &Session, args: &ClusterRoleArgs) -> anyhow::
     if !args.non_resource_urls.is_empty() {
         if args.rule.verb.is_empty() {
             bail!("at least one verb must be specified");
+        }
+        let methods = ["*", "get", "post", "put", "delete", "patch", "head", "options"];
+        if let Some(verb) = args.rule.verb.iter().find(|verb| !methods.contains(&verb.as_str())) {
+            bail!("invalid verb: '{verb}' for nonResourceURL");
+        }
+        if args
+            .non_resource_urls
+            .iter()
+            .any(|url| url != "*" && !url.starts_with('/'))
+        {
+            bail!("nonResourceURL should start with /");
         }
         all.push(json!({"nonResourceURLs": args.non_resource_urls, "verbs": args.rule.verb}));
     }
@@ -286,7 +328,8 @@ pub async fn token(session: &Session, args: &TokenArgs) -> anyhow::Result<()> {
     let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
     let path = format!(
         "/api/v1/namespaces/{}/serviceaccounts/{}/token",
-        session.namespace, args.name
+        session.namespace,
+        crate::escape(&crate::path_segment::Name::new(&args.name)?)
     );
     let response = session
         .json(trierarch_client::Request::json(http::Method::POST, path, &request))

@@ -123,6 +123,16 @@ pub fn object(args: &Args) -> anyhow::Result<Value> {
             from_file,
             ..
         } => {
+            if from_file.len() > 1
+                || (from_file.len() == 1
+                    && [docker_username, docker_password, docker_email]
+                        .iter()
+                        .any(|text| !text.is_empty()))
+            {
+                bail!(
+                    "--from-file cannot be repeated or combined with --docker-username, --docker-password or --docker-email"
+                );
+            }
             let config = match from_file.first() {
                 Some(source) => std::fs::read(source.strip_prefix(".dockerconfigjson=").unwrap_or(source))?,
                 None => {

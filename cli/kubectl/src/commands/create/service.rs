@@ -142,6 +142,10 @@ fn port(text: &str, node_port: u16) -> anyhow::Result<Value> {
     let Ok(number) = port.parse::<u16>() else {
         bail!("invalid port number: {port:?}")
     };
+    anyhow::ensure!(
+        !matches!(target, "" | "0"),
+        "invalid target port in {text:?}: use a name or a number from 1 to 65535"
+    );
     let target = target
         .parse::<u16>()
         .map_or_else(|_name| json!(target), |number| json!(number));

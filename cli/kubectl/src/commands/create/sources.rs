@@ -53,10 +53,6 @@ impl SourceArgs {
             let Some((key, value)) = literal.split_once('=').filter(|(key, _)| !key.is_empty()) else {
                 bail!("invalid literal source {literal}, expected key=value");
             };
-            let value = value
-                .strip_prefix(['\'', '"'])
-                .and_then(|inner| inner.strip_suffix(['\'', '"']))
-                .unwrap_or(value);
             add(key.to_owned(), value.as_bytes().to_vec())?;
         }
         for source in &self.from_file {

@@ -114,6 +114,7 @@ pub async fn job(session: &Session, args: &JobArgs) -> anyhow::Result<Value> {
             if !args.command.is_empty() {
                 bail!("cannot specify --from and command");
             }
+            let cron = crate::escape(&crate::path_segment::Name::new(cron)?);
             let owner = session
                 .get(&format!(
                     "/apis/batch/v1/namespaces/{}/cronjobs/{cron}",

@@ -67,8 +67,18 @@ enum Action {
 pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     match args.action {
         Action::CanI {
-            list: true, no_headers, ..
-        } => list_permissions(session, no_headers).await,
+            list: true,
+            no_headers,
+            words,
+            quiet,
+            subresource,
+            all_namespaces,
+        } => {
+            if quiet || all_namespaces || !subresource.is_empty() || !words.is_empty() {
+                bail!("--list cannot be used with arguments, --quiet, --all-namespaces or --subresource");
+            }
+            list_permissions(session, no_headers).await
+        }
         Action::CanI {
             words,
             quiet,
@@ -99,6 +109,10 @@ async fn check_access(
         )
     };
     let spec = if target.starts_with('/') {
+        anyhow::ensure!(
+            subresource.is_empty(),
+            "--subresource can not be used with NonResourceURL"
+        );
         json!({"nonResourceAttributes": {"path": target, "verb": verb}})
     } else {
         let (word, mut name) = target

@@ -5,7 +5,7 @@ use trierarch_console::output::{emit, note};
 
 use crate::bool_flag::BoolFlag as _;
 use crate::manifest::FileArgs;
-use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, ObjectSelection};
+use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, ObjectSelection, Selector, Targets};
 use crate::session::Session;
 use crate::{describe, errors};
 
@@ -47,17 +47,16 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
         );
     }
     let filter = ListFilter {
-        labels: args.selector.clone(),
+        labels: args.selector.as_deref().and_then(Selector::labels),
         all_namespaces: args.all_namespaces,
         chunk: args.chunk_size,
         ..ListFilter::default()
     };
-    let discovery = session.discovery().await?;
-    let wanted = if args.files.is_empty() {
-        select::from_arguments(&discovery, &args.what, &session.namespace, &filter)?
-    } else {
-        select::from_files(&discovery, args.files.load()?, session)?
-    };
+    let wanted = Targets::new(&args.what, &args.files, &filter)
+        .type_selects_all(true)
+        .by_file_labels()
+        .resolve(session)
+        .await?;
     let prefix = match wanted.as_slice() {
         [
             ObjectSelection::One {

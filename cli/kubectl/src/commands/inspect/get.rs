@@ -13,10 +13,11 @@ use trierarch_console::output::{emit, emit_bytes, note};
 use crate::bool_flag::BoolFlag as _;
 use crate::errors::{self, Usage};
 use crate::manifest::FileArgs;
+use crate::path_segment::subresource_suffix;
 use crate::print::printer::list_of;
 use crate::print::table::{TableOptions, TablePrinter, sort_rows};
 use crate::print::{OutputArgs, Printer};
-use crate::select::{self, DEFAULT_PAGE_SIZE, ListFilter, ObjectSelection};
+use crate::select::{self, DEFAULT_PAGE_SIZE, ListFilter, ObjectSelection, Selector, Targets};
 use crate::session::Session;
 
 const TABLE_ACCEPT: &str =
@@ -81,7 +82,7 @@ pub struct Args {
     #[arg(long)]
     pub subresource: Option<String>,
     /// Send a GET request to this raw API path and print the response
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["filename", "output", "template", "field_selector", "sort_by", "subresource"])]
     pub raw: Option<String>,
     /// Maximum number of objects to fetch per list request
     #[arg(long, default_value_t = DEFAULT_PAGE_SIZE)]
@@ -134,8 +135,8 @@ impl Args {
 
     fn list_options(&self) -> ListFilter {
         ListFilter {
-            labels: self.selector.clone(),
-            fields: self.field_selector.clone(),
+            labels: self.selector.as_deref().and_then(Selector::labels),
+            fields: self.field_selector.as_deref().and_then(Selector::fields),
             all_namespaces: self.all_namespaces,
             all: false,
             chunk: if self.sort_by.is_some() { 0 } else { self.chunk_size },
@@ -153,16 +154,12 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
         return print_raw(session, path).await;
     }
     let printer = args.output.printer()?;
-    let discovery = session.discovery().await?;
+
     let filter = args.list_options();
-    let wanted = if args.files.is_empty() {
-        select::from_arguments(&discovery, &args.what, &session.namespace, &filter)?
-    } else {
-        if !args.what.is_empty() {
-            bail!("when paths, URLs, or stdin is provided as input, you may not specify resource arguments as well");
-        }
-        select::from_files(&discovery, args.files.load()?, session)?
-    };
+    let wanted = Targets::new(&args.what, &args.files, &filter)
+        .type_selects_all(true)
+        .resolve(session)
+        .await?;
     if args.watch || args.watch_only {
         return watch_objects(session, &args, wanted, printer.as_ref(), &filter).await;
     }
@@ -197,20 +194,19 @@ fn may_stream(target: &str) -> bool {
         || parameters.any(|name| matches!(name, "watch" | "follow"))
 }
 
-fn api_path(args: &Args, wanted: &ObjectSelection) -> String {
+fn api_path(args: &Args, wanted: &ObjectSelection) -> anyhow::Result<String> {
+    let suffix = subresource_suffix(args.subresource.as_deref())?;
     match wanted {
         ObjectSelection::One {
             resource,
             namespace,
             name,
             ..
-        } => {
-            let path = resource.path(namespace.as_deref(), name);
-            args.subresource
-                .as_ref()
-                .map_or_else(|| path.clone(), |sub| format!("{path}/{sub}"))
+        } => Ok(resource.object_path(namespace.as_deref(), name) + &suffix),
+        ObjectSelection::All { resource, namespace } if suffix.is_empty() => {
+            Ok(resource.collection_path(namespace.as_deref()))
         }
-        ObjectSelection::All { resource, namespace } => resource.path(namespace.as_deref(), ""),
+        ObjectSelection::All { .. } => bail!("subresource cannot be used when bulk resources are specified"),
     }
 }
 
@@ -227,7 +223,7 @@ async fn read(
     filter: &ListFilter,
     accept: Option<&str>,
 ) -> anyhow::Result<Value> {
-    let path = api_path(args, wanted);
+    let path = api_path(args, wanted)?;
     let extra_query = if args.sort_by.is_some() && accept.is_some() {
         "includeObject=Object"
     } else {
@@ -426,7 +422,7 @@ async fn watch_objects(
             name,
             ..
         } => {
-            let fields = Some(format!("metadata.name={name}"));
+            let fields = Selector::fields(&format!("metadata.name={name}"));
             (
                 resource,
                 namespace,
@@ -443,7 +439,7 @@ async fn watch_objects(
     let separator = if query.is_empty() { "?" } else { "&" };
     let path = format!(
         "{}{query}{separator}resourceVersion={version}&watch=true",
-        resource.path(namespace.as_deref(), "")
+        resource.collection_path(namespace.as_deref())
     );
     let request = Request {
         accept: accept.map(str::to_owned),

@@ -43,7 +43,7 @@ pub struct ResourcesArgs {
     /// Field to sort by: name or kind
     #[arg(long)]
     pub sort_by: Option<String>,
-    /// Accepted for compatibility and ignored: discovery data is always fetched from the server
+    /// Allow cached discovery data; this kubectl caches nothing
     #[arg(long, bool_flag(false), hide = true)]
     pub cached: bool,
 }
@@ -177,6 +177,20 @@ fn client_version() -> Value {
         "compiler": "rustc", "platform": format!("linux/{}", std::env::consts::ARCH.replace("x86_64", "amd64").replace("aarch64", "arm64"))})
 }
 
+/// Implements `--match-server-version`.
+///
+/// # Errors
+/// Returns an error if the server's version differs or cannot be read.
+pub async fn check_server_version(session: &Session) -> anyhow::Result<()> {
+    let server = &session.get("/version").await?["gitVersion"];
+    let client = &client_version()["gitVersion"];
+    anyhow::ensure!(
+        server == client,
+        "server version ({server}) differs from client version ({client})"
+    );
+    Ok(())
+}
+
 /// Prints the client and server versions. If `session` is `None`, prints only the client version.
 ///
 /// # Errors
@@ -226,7 +240,7 @@ pub async fn cluster_info(session: &Session, args: ClusterInfoArgs) -> anyhow::R
     let (green, yellow, reset) = (colour("\u{1b}[0;32m"), colour("\u{1b}[0;33m"), colour("\u{1b}[0m"));
     let server = session.client.server().trim_end_matches('/').to_owned();
     let filter = crate::select::ListFilter {
-        labels: Some("kubernetes.io/cluster-service=true".to_owned()),
+        labels: crate::select::Selector::labels("kubernetes.io/cluster-service=true"),
         ..Default::default()
     };
     let list = crate::select::list(session, "/api/v1/namespaces/kube-system/services", &filter, None, "").await?;

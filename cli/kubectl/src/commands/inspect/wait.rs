@@ -13,7 +13,7 @@ use crate::errors;
 use crate::manifest::FileArgs;
 use crate::mutate::{DryRun, Report};
 use crate::print::OutputArgs;
-use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, ObjectSelection};
+use crate::select::{self, DEFAULT_PAGE_SIZE, ListFilter, Selector, Targets};
 use crate::session::Session;
 use crate::waiting::{self, CheckOutcome};
 
@@ -38,9 +38,10 @@ pub struct Args {
     pub files: FileArgs,
     #[command(flatten)]
     pub output: OutputArgs,
-    /// Condition to wait for: delete, create, condition=NAME[=VALUE], or jsonpath='{PATH}'[=VALUE]
+    /// Condition to wait for: delete, create, condition=NAME[=VALUE], or jsonpath='{PATH}'[=VALUE] (may be repeated, to
+    /// wait for each in turn)
     #[arg(long = "for", value_name = "WHAT")]
-    pub condition: Option<String>,
+    pub condition: Vec<String>,
     /// Maximum time to wait, such as 30s or 5m; 0 checks once, and a negative value means one week
     #[arg(long, default_value = "30s", allow_hyphen_values = true)]
     pub timeout: String,
@@ -166,10 +167,20 @@ fn has_condition(object: &Value, name: &str, value: &str) -> bool {
 /// # Errors
 /// Returns an error, worded as in kubectl, if the arguments are invalid, an object is not found, or the wait times out.
 pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
-    let Some(text) = &args.condition else {
-        bail!("required flag(s) \"for\" not set")
-    };
-    let condition = Condition::parse(text)?;
+    if args.condition.is_empty() {
+        bail!("required flag(s) \"for\" not set");
+    }
+    let conditions: Vec<Condition> = args
+        .condition
+        .iter()
+        .map(|text| Condition::parse(text))
+        .collect::<anyhow::Result<_>>()?;
+    let awaits_creation = conditions
+        .iter()
+        .any(|condition| matches!(condition, Condition::Created));
+    let awaits_deletion = conditions
+        .iter()
+        .any(|condition| matches!(condition, Condition::Deleted));
     let report = Report::new(&args.output, DryRun::No)?;
     let timeout = match args.timeout.strip_prefix('-') {
         Some(_) => MAX_TIMEOUT,
@@ -177,80 +188,59 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     };
     let start = clock::instant();
     let filter = ListFilter {
-        labels: args.selector.clone(),
-        fields: args.field_selector.clone(),
+        labels: args.selector.as_deref().and_then(Selector::labels),
+        fields: args.field_selector.as_deref().and_then(Selector::fields),
         all_namespaces: args.all_namespaces,
         all: args.all,
         chunk: DEFAULT_PAGE_SIZE,
     };
+    let wanted = Targets::new(&args.what, &args.files, &filter).resolve(session).await?;
     let found = loop {
-        let (found, failures) = find_targets(session, &args, &filter, &condition).await?;
+        let (found, failures) = select::fetch(session, wanted.clone(), &filter).await;
         let missing = failures.iter().all(|error| errors::has_reason(error, Reason::NotFound));
-        if matches!(condition, Condition::Created) && missing && (found.is_empty() || !failures.is_empty()) {
+        if awaits_creation && missing && (found.is_empty() || !failures.is_empty()) {
             if start.elapsed() >= timeout {
                 bail!("timed out waiting for the condition on {}", args.what.join(" "));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
             continue;
         }
-        if matches!(condition, Condition::Deleted) && missing {
+        if awaits_deletion && missing {
             break found;
         }
         errors::aggregate(failures)?;
         break found;
     };
-    if found.is_empty() && !matches!(condition, Condition::Deleted) {
+    if found.is_empty() && !awaits_deletion {
         bail!("no matching resources found");
     }
     let mut failures = Vec::new();
     for target in &found {
-        let remaining = timeout.saturating_sub(start.elapsed()).max(Duration::from_millis(1));
-        let remaining = if timeout.is_zero() {
-            Duration::from_secs(1)
-        } else {
-            remaining
-        };
-        let uid = target.object["metadata"].get("uid");
-        match waiting::until(session, target, remaining, |seen| condition.evaluate(seen, uid)).await {
-            Ok(object) => {
-                let shown = if object.is_null() {
-                    target.object.clone()
-                } else {
-                    object
-                };
-                report.show(&shown, "condition met")?;
+        for condition in &conditions {
+            let remaining = timeout.saturating_sub(start.elapsed()).max(Duration::from_millis(1));
+            let remaining = if timeout.is_zero() {
+                Duration::from_secs(1)
+            } else {
+                remaining
+            };
+            let uid = target.object["metadata"].get("uid");
+            match waiting::until(session, target, remaining, |seen| condition.evaluate(seen, uid)).await {
+                Ok(object) => {
+                    let shown = if object.is_null() {
+                        target.object.clone()
+                    } else {
+                        object
+                    };
+                    report.show(&shown, "condition met")?;
+                }
+                Err(error) => {
+                    failures.push(error);
+                    break;
+                }
             }
-            Err(error) => failures.push(error),
         }
     }
     errors::aggregate(failures)
-}
-
-async fn find_targets(
-    session: &Session,
-    args: &Args,
-    filter: &ListFilter,
-    condition: &Condition,
-) -> anyhow::Result<(Vec<FetchedObject>, Vec<anyhow::Error>)> {
-    let discovery = session.discovery().await?;
-    let wanted = if args.files.is_empty() {
-        if args.what.is_empty() {
-            bail!("{}", select::NO_RESOURCES_MESSAGE);
-        }
-        let wanted = select::from_arguments(&discovery, &args.what, &session.namespace, filter)?;
-        let has_selector = args.all || args.selector.is_some() || args.field_selector.is_some();
-        if !has_selector && wanted.iter().any(|one| matches!(one, ObjectSelection::All { .. })) {
-            bail!("resource(s) were provided, but no name was specified");
-        }
-        wanted
-    } else {
-        select::from_files(&discovery, args.files.load()?, session)?
-    };
-    let (found, failures) = select::fetch(session, wanted, filter).await;
-    if found.is_empty() && failures.is_empty() && matches!(condition, Condition::Deleted) {
-        return Ok((found, failures));
-    }
-    Ok((found, failures))
 }
 
 #[cfg(test)]

@@ -10,14 +10,17 @@ use trierarch_api::json::at;
 use trierarch_client::{PatchKind, Request};
 use trierarch_console::output::note;
 
+use super::patch::patch_locally;
 use crate::bool_flag::BoolFlag as _;
+use crate::deletion::Deletion;
 use crate::discovery::Discovery;
 use crate::errors::{self, with_source};
 use crate::manifest::{FileArgs, Loaded};
 use crate::mutate::{self, DryRun, DryRunArgs, Report, ValidateArgs};
 use crate::print::OutputArgs;
 use crate::print::printer::list_of;
-use crate::select::{self, FetchedObject, ListFilter, ObjectSelection};
+use crate::recreate::Recreation;
+use crate::select::{self, FetchedObject, ListFilter, Selector, Targets};
 use crate::session::Session;
 use crate::{last_applied, three_way};
 
@@ -66,19 +69,19 @@ pub struct Args {
     /// Not supported: use the real kubectl
     #[arg(long, hide = true, bool_flag(false))]
     pub prune: bool,
-    /// Accepted for compatibility and ignored: the file always overrides the live object
+    /// Overwrite fields that have changed since the last apply; if false, such an object is an error
     #[arg(long, bool_flag(true), hide = true)]
     pub overwrite: bool,
-    /// Accepted for compatibility and ignored: the server's OpenAPI schema is not needed
+    /// Allow the use of the server's OpenAPI schema; this kubectl always uses its built-in schemas
     #[arg(long, bool_flag(true), hide = true)]
     pub openapi_patch: bool,
     /// With --force, the grace period in seconds for deleting an object; a negative value uses the object's default
     #[arg(long, default_value_t = -1, allow_negative_numbers = true, hide_short_help = true)]
     pub grace_period: i64,
-    /// Accepted for compatibility and ignored
+    /// Select all objects in the files, which is the default; cannot be used with --selector
     #[arg(long, hide = true, bool_flag(false))]
     pub all: bool,
-    /// Accepted for compatibility and ignored
+    /// With --force, wait until a deleted object is gone; this always happens before it is created again
     #[arg(long, bool_flag(false), hide = true)]
     pub wait: bool,
 }
@@ -105,12 +108,28 @@ pub enum Action {
 }
 
 impl Args {
+    /// Returns the arguments of an `apply` without flags.
+    fn plain() -> Self {
+        Self {
+            overwrite: true,
+            grace_period: -1,
+            ..Self::default()
+        }
+    }
+
+    fn client_side_manager(&self) -> &str {
+        self.field_manager.as_deref().unwrap_or("kubectl-client-side-apply")
+    }
+
     fn validate(&self, dry_run: DryRun) -> anyhow::Result<()> {
         if self.prune {
             bail!("this kubectl does not support --prune: use the real kubectl");
         }
         if self.files.is_empty() {
             bail!("must specify one of -f and -k");
+        }
+        if self.force_conflicts && !self.overwrite {
+            bail!("--overwrite=false cannot be used with --force-conflicts");
         }
         if self.force_conflicts && !self.server_side {
             bail!("--force-conflicts only works with --server-side");
@@ -142,7 +161,7 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     }) = &args.action
     {
         let filter = ListFilter {
-            labels: selector.clone(),
+            labels: selector.as_deref().and_then(Selector::labels),
             all: *all,
             ..ListFilter::default()
         };
@@ -151,37 +170,24 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     let dry_run = args.dry_run.parse()?;
     args.validate(dry_run)?;
     let report = Report::new(&args.output, dry_run)?;
-    let mut loaded = args.files.load()?;
-    if let Some(selector) = &args.selector {
-        let selector = trierarch_api::LabelSelector::parse(selector).map_err(|error| anyhow::anyhow!("{error}"))?;
-        loaded.retain(|one| selector.matches_json(&one.object["metadata"]["labels"]));
-    }
+    let filter = ListFilter {
+        labels: args.selector.as_deref().and_then(Selector::labels),
+        all: args.all,
+        ..ListFilter::default()
+    };
+    filter.check()?;
+    let loaded = select::load(&args.files, filter.labels.as_ref())?;
     if loaded.is_empty() {
         bail!("no objects passed to apply");
     }
     let discovery = session.discovery().await?;
     let mut failures = Vec::new();
     let mut applied = Vec::new();
-    for mut manifest in loaded {
-        let source = manifest.source.clone();
-        let outcome =
-            match select::resolve_object(&discovery, &mut manifest, &session.namespace, session.namespace_given) {
-                Ok((resource, namespace)) => {
-                    let name = manifest.object["metadata"]["name"]
-                        .as_str()
-                        .unwrap_or_default()
-                        .to_owned();
-                    let target = FetchedObject {
-                        resource,
-                        namespace,
-                        name,
-                        object: manifest.object.clone(),
-                        source: Some(source),
-                    };
-                    apply_one(session, &args, dry_run, &target, manifest).await
-                }
-                Err(error) => Err(error),
-            };
+    for manifest in loaded {
+        let outcome = match target_of(&discovery, session, manifest) {
+            Ok(target) => Box::pin(apply_one(session, &args, dry_run, &target)).await,
+            Err(error) => Err(error),
+        };
         match outcome {
             Ok((object, operation)) if report.shows_objects() => applied.push((object, operation)),
             Ok((object, operation)) => report.show(&object, operation)?,
@@ -207,16 +213,19 @@ pub async fn apply_object(
     source: &str,
     recreate: bool,
 ) -> anyhow::Result<(Value, &'static str)> {
-    let (target, manifest) = Box::pin(locate(session, object, source)).await?;
-    // Without a name, the path would be that of the whole collection.
+    let target = Box::pin(locate(session, object, source)).await?;
+    let args = Args::plain();
+    let modified = last_applied::with_annotation(&target.object);
     if recreate
-        && !target.name.is_empty()
         && let Ok(live) = session.get(&target.path()).await
-        && last_applied::read(&live) != last_applied::read(&last_applied::with_annotation(&manifest.object))
+        && last_applied::read(&live) != last_applied::read(&modified)
     {
-        Box::pin(crate::commands::delete::delete_and_wait(session, &target, None)).await?;
+        return Ok((
+            Box::pin(delete_and_recreate(session, &args, &target, &live, modified)).await?,
+            "created",
+        ));
     }
-    Box::pin(apply_one(session, &Args::default(), DryRun::No, &target, manifest)).await
+    Box::pin(apply_one(session, &args, DryRun::No, &target)).await
 }
 
 /// Asks the server whether it would accept [`apply_object`], and changes nothing.
@@ -224,15 +233,15 @@ pub async fn apply_object(
 /// # Errors
 /// Returns errors worded as in kubectl.
 pub async fn check_object(session: &Session, object: Value, source: &str, recreate: bool) -> anyhow::Result<()> {
-    let (target, manifest) = Box::pin(locate(session, object, source)).await?;
-    let args = Args::default();
+    let target = Box::pin(locate(session, object, source)).await?;
+    let args = Args::plain();
     if !recreate {
-        return Box::pin(apply_one(session, &args, DryRun::Server, &target, manifest))
+        return Box::pin(apply_one(session, &args, DryRun::Server, &target))
             .await
             .map(drop);
     }
     let query = mutate::query(DryRun::Server, "kubectl-client-side-apply", args.validate.parse()?);
-    match Box::pin(create(session, DryRun::Server, &target, &query, manifest.object)).await {
+    match Box::pin(create(session, DryRun::Server, &target, &query, target.object.clone())).await {
         // The server validates an object before it looks for one with the same name.
         Err(error) if errors::has_reason(&error, Reason::AlreadyExists) => Ok(()),
         outcome => outcome.map(drop),
@@ -245,7 +254,15 @@ pub async fn check_object(session: &Session, object: Value, source: &str, recrea
 /// # Errors
 /// Fails if the object cannot be read.
 pub async fn last_applied_object(session: &Session, object: Value) -> anyhow::Result<Option<Value>> {
-    let Ok((target, _)) = Box::pin(locate(session, object, "")).await else {
+    let discovery = Box::pin(discovery_for(session, &object)).await?;
+    let Ok(target) = target_of(
+        &discovery,
+        session,
+        Loaded {
+            object,
+            source: String::new(),
+        },
+    ) else {
         return Ok(None);
     };
     match session.get(&target.path()).await {
@@ -255,27 +272,36 @@ pub async fn last_applied_object(session: &Session, object: Value) -> anyhow::Re
 }
 
 /// Finds the resource and the namespace of an object.
-async fn locate(session: &Session, object: Value, source: &str) -> anyhow::Result<(FetchedObject, Loaded)> {
-    let mut manifest = Loaded {
-        object,
-        source: source.to_owned(),
-    };
-    let mut discovery = session.discovery().await?;
-    let (api_version, kind) = (at(&manifest.object, "/apiVersion"), at(&manifest.object, "/kind"));
-    if discovery.by_kind(api_version, kind).is_none() {
-        // The kind may have been defined since the session began.
-        discovery = Discovery::fetch(session).await?.into();
+async fn locate(session: &Session, object: Value, source: &str) -> anyhow::Result<FetchedObject> {
+    let discovery = discovery_for(session, &object).await?;
+    target_of(
+        &discovery,
+        session,
+        Loaded {
+            object,
+            source: source.to_owned(),
+        },
+    )
+}
+
+async fn discovery_for(session: &Session, object: &Value) -> anyhow::Result<std::sync::Arc<Discovery>> {
+    let discovery = session.discovery().await?;
+    if discovery
+        .by_kind(at(object, "/apiVersion"), at(object, "/kind"))
+        .is_some()
+    {
+        return Ok(discovery);
     }
-    let (resource, namespace) =
-        select::resolve_object(&discovery, &mut manifest, &session.namespace, session.namespace_given)?;
-    let target = FetchedObject {
-        resource,
-        namespace,
-        name: at(&manifest.object, "/metadata/name").to_owned(),
-        object: Value::Null,
-        source: Some(source.to_owned()),
-    };
-    Ok((target, manifest))
+    // The kind may have been defined since the session began.
+    Ok(Discovery::fetch(session).await?.into())
+}
+
+fn target_of(discovery: &Discovery, session: &Session, manifest: Loaded) -> anyhow::Result<FetchedObject> {
+    let prefix = at(&manifest.object, "/metadata/generateName");
+    if !prefix.is_empty() && at(&manifest.object, "/metadata/name").is_empty() {
+        bail!("from {prefix}: cannot use generate name with apply");
+    }
+    FetchedObject::from_manifest(discovery, session, manifest)
 }
 
 async fn apply_one(
@@ -283,24 +309,13 @@ async fn apply_one(
     args: &Args,
     dry_run: DryRun,
     target: &FetchedObject,
-    manifest: Loaded,
 ) -> anyhow::Result<(Value, &'static str)> {
     if args.server_side {
-        return apply_server_side(session, args, dry_run, target, &manifest).await;
+        return apply_server_side(session, args, dry_run, target).await;
     }
-    if target.name.is_empty() {
-        let reason = match manifest.object["metadata"]["generateName"].as_str() {
-            Some(prefix) => format!("from {prefix}: cannot use generate name with apply"),
-            None => "resource name may not be empty".to_owned(),
-        };
-        bail!(
-            "error when retrieving current configuration of:\nfrom server for: {:?}: {reason}",
-            manifest.source
-        );
-    }
-    let manager = args.field_manager.as_deref().unwrap_or("kubectl-client-side-apply");
+    let manager = args.client_side_manager();
     let query = mutate::query(dry_run, manager, args.validate.parse()?);
-    let modified = last_applied::with_annotation(&manifest.object);
+    let modified = last_applied::with_annotation(&target.object);
     let source = target.source.as_deref();
     let mut live = match session.get(&target.path()).await {
         Ok(live) => live,
@@ -308,7 +323,7 @@ async fn apply_one(
             return Ok((create(session, dry_run, target, &query, modified).await?, "created"));
         }
         Err(error) => {
-            let subject = error_subject(target, &manifest);
+            let subject = error_subject(target);
             return Err(with_source(
                 error,
                 &format!("retrieving current configuration of:\n{subject}\nfrom server for:"),
@@ -336,16 +351,11 @@ async fn apply_one(
         if patch.as_object().is_some_and(serde_json::Map::is_empty) {
             return Ok((live, "unchanged"));
         }
+        if !args.overwrite {
+            refuse_overwrite(target, &live, kind, &patch)?;
+        }
         if dry_run == DryRun::Client {
-            let merged = match &schema {
-                Some(schema) => trierarch_api::merge::strategic::apply(schema, &live, &patch)
-                    .map_err(|error| anyhow::anyhow!("{error}"))?,
-                None => {
-                    trierarch_api::merge::json::merge(&mut live, &patch);
-                    live
-                }
-            };
-            return Ok((merged, "configured"));
+            return Ok((patch_locally(&target.resource, &live, kind, &patch)?, "configured"));
         }
         if three_way::replaces_a_list(&patch) {
             patch["metadata"]["resourceVersion"] = live["metadata"]["resourceVersion"].clone();
@@ -369,15 +379,30 @@ async fn apply_one(
             continue;
         }
         if args.force && (errors::has_reason(&error, Reason::Conflict) || errors::has_reason(&error, Reason::Invalid)) {
-            return delete_and_recreate(session, args, dry_run, target, &modified).await;
+            return Ok((
+                Box::pin(delete_and_recreate(session, args, target, &live, modified)).await?,
+                "configured",
+            ));
         }
         let error = with_source(error, "patching", source);
-        let operation = format!(
-            "applying patch:\n{patch}\nto:\n{}\nfor:",
-            error_subject(target, &manifest)
-        );
+        let operation = format!("applying patch:\n{patch}\nto:\n{}\nfor:", error_subject(target));
         return Err(with_source(error, &operation, source));
     }
+}
+
+/// Implements `--overwrite=false`.
+fn refuse_overwrite(target: &FetchedObject, live: &Value, kind: PatchKind, patch: &Value) -> anyhow::Result<()> {
+    let patched = patch_locally(&target.resource, live, kind, patch)?;
+    let mut fields = three_way::overwritten_fields(&last_applied::read(live), live, &patched);
+    // For a built-in kind, the real kubectl counts the annotation too, and so refuses every changed file.
+    fields.retain(|field| kind == PatchKind::Strategic || !field.ends_with(last_applied::ANNOTATION));
+    anyhow::ensure!(
+        fields.is_empty(),
+        "the patch of {} conflicts with changes made from original to current, and --overwrite is false: {}",
+        target.title(),
+        fields.join(", ")
+    );
+    Ok(())
 }
 
 /// Creates an object that does not exist yet, and returns it as it was stored.
@@ -392,22 +417,19 @@ async fn create(
     if dry_run == DryRun::Client {
         return Ok(object);
     }
-    let path = target.resource.path(target.namespace.as_deref(), "");
-    let request = Request::json(http::Method::POST, format!("{path}{query}"), &object);
-    session
-        .json(request)
+    mutate::create(session, &target.collection_path(), query, &object)
         .await
         .map_err(|error| with_source(error, "creating", target.source.as_deref()))
 }
 
 /// Formats the lines that identify the object in an error message.
-fn error_subject(target: &FetchedObject, manifest: &Loaded) -> String {
+fn error_subject(target: &FetchedObject) -> String {
     let version = if target.resource.group.is_empty() {
         format!("/{}", target.resource.version)
     } else {
         target.resource.api_version()
     };
-    let namespace = manifest.object["metadata"]["namespace"].as_str().unwrap_or_default();
+    let namespace = target.namespace.as_deref().unwrap_or_default();
     format!(
         "Resource: \"{version}, Resource={}\", GroupVersionKind: \"{version}, Kind={}\"\nName: {:?}, Namespace: {namespace:?}",
         target.resource.plural, target.resource.kind, target.name
@@ -417,20 +439,23 @@ fn error_subject(target: &FetchedObject, manifest: &Loaded) -> String {
 async fn delete_and_recreate(
     session: &Session,
     args: &Args,
-    dry_run: DryRun,
     target: &FetchedObject,
-    modified: &Value,
-) -> anyhow::Result<(Value, &'static str)> {
-    let grace = (args.grace_period >= 0).then_some(args.grace_period);
-    crate::commands::delete::delete_and_wait(session, target, grace).await?;
-    let path = target.resource.path(target.namespace.as_deref(), "");
-    let query = mutate::query(dry_run, "kubectl-client-side-apply", args.validate.parse()?);
-    Ok((
-        session
-            .json(Request::json(http::Method::POST, format!("{path}{query}"), modified))
-            .await?,
-        "configured",
-    ))
+    live: &Value,
+    mut new: Value,
+) -> anyhow::Result<Value> {
+    last_applied::remove_nulls(&mut new);
+    let recreation = Recreation {
+        target,
+        live,
+        new: &new,
+        field_manager: args.client_side_manager(),
+        validation: args.validate.parse()?,
+    };
+    let deletion = Deletion {
+        grace_period_seconds: args.grace_period,
+        ..Deletion::default()
+    };
+    recreation.run(session, deletion).await
 }
 
 async fn apply_server_side(
@@ -438,7 +463,6 @@ async fn apply_server_side(
     args: &Args,
     dry_run: DryRun,
     target: &FetchedObject,
-    manifest: &Loaded,
 ) -> anyhow::Result<(Value, &'static str)> {
     let manager = args.field_manager.as_deref().unwrap_or("kubectl");
     let mut query = mutate::query(dry_run, manager, args.validate.parse()?);
@@ -447,30 +471,17 @@ async fn apply_server_side(
     } else {
         query.push_str("&force=false");
     }
-    if target.name.is_empty() {
-        bail!("metadata.name is required for server-side apply: generateName cannot be used");
-    }
     let request = Request {
         method: http::Method::PATCH,
         path: format!("{}{query}", target.path()),
         content_type: Some(PatchKind::Apply.content_type().to_owned()),
-        body: Some(Bytes::from(manifest.object.to_string())),
+        body: Some(Bytes::from(target.object.to_string())),
         ..Request::default()
     };
-    let mut stored = match session.json(request).await {
+    let stored = match session.json(request).await {
         Err(error) if errors::has_reason(&error, Reason::Conflict) => bail!("{}", conflict_message(&error)),
         outcome => outcome.map_err(|error| with_source(error, "applying", None))?,
     };
-    // If the object was applied client-side before, keep its last-applied annotation up to date.
-    if stored["metadata"]["annotations"][last_applied::ANNOTATION].is_string() && dry_run == DryRun::No {
-        let annotated = last_applied::with_annotation(&manifest.object);
-        let text = &annotated["metadata"]["annotations"][last_applied::ANNOTATION];
-        if stored["metadata"]["annotations"][last_applied::ANNOTATION] != *text {
-            let change = serde_json::json!({"metadata": {"annotations": {last_applied::ANNOTATION: text}}});
-            let query = mutate::query(dry_run, manager, "");
-            stored = mutate::patch(session, &target.path(), &query, PatchKind::Merge, &change).await?;
-        }
-    }
     Ok((stored, "serverside-applied"))
 }
 
@@ -501,7 +512,7 @@ async fn view_last_applied(
     output: &str,
     filter: &ListFilter,
 ) -> anyhow::Result<()> {
-    let (found, mut failures) = select::find(session, resource_args, files, filter).await?;
+    let (found, mut failures) = Targets::new(resource_args, files, filter).find(session).await?;
     for target in found {
         let applied = last_applied::read(&target.object);
         if applied.as_object().is_some_and(serde_json::Map::is_empty) {
@@ -520,34 +531,4 @@ async fn view_last_applied(
         }
     }
     errors::aggregate(failures)
-}
-
-/// Loads the objects of files and resolves their resource types and namespaces, without fetching them. Other commands
-/// use this too.
-pub async fn load_and_resolve(session: &Session, files: &FileArgs) -> anyhow::Result<Vec<(FetchedObject, Loaded)>> {
-    let discovery = session.discovery().await?;
-    Ok(select::from_files(&discovery, files.load()?, session)?
-        .into_iter()
-        .filter_map(|wanted| match wanted {
-            ObjectSelection::One {
-                resource,
-                namespace,
-                name,
-                given: Some(given),
-            } => {
-                let source = Some(given.source.clone());
-                Some((
-                    FetchedObject {
-                        resource,
-                        namespace,
-                        name,
-                        object: given.object.clone(),
-                        source,
-                    },
-                    given,
-                ))
-            }
-            _ => None,
-        })
-        .collect())
 }

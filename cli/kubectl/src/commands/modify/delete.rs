@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use anyhow::bail;
-use serde_json::{Value, json};
+use serde_json::Value;
 use trierarch_api::Reason;
-use trierarch_client::Request;
 use trierarch_console::duration;
 use trierarch_console::output::{emit, note};
 
 use crate::bool_flag::BoolFlag as _;
+use crate::deletion::{Deletion, parse_cascade};
 use crate::errors::{self, with_source};
 use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs};
-use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, ObjectSelection};
+use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, ObjectSelection, Selector, Targets};
 use crate::session::Session;
 use crate::waiting;
 
@@ -76,6 +76,8 @@ pub struct Args {
     pub output: Option<String>,
     /// Send a DELETE request to this raw API path
     #[arg(long, value_name = "PATH")]
+    #[arg(conflicts_with_all = ["what", "selector", "field_selector", "all", "all_namespaces", "interactive", "output"])]
+    #[arg(conflicts_with_all = ["grace_period", "force", "now", "cascade", "timeout", "ignore_not_found"])]
     pub raw: Option<String>,
     /// Prompt for confirmation before deleting
     #[arg(short, long, bool_flag(false))]
@@ -91,12 +93,6 @@ impl Args {
         {
             bail!("unexpected -o output mode: {output_format}. We only support '-o name'");
         }
-        if self.all && self.selector.is_some() {
-            bail!("cannot set --all and --selector at the same time");
-        }
-        if self.all && self.field_selector.is_some() {
-            bail!("cannot set --all and --field-selector at the same time");
-        }
         if self.now && self.grace_period != -1 {
             bail!("--now and --grace-period cannot be specified together");
         }
@@ -109,7 +105,6 @@ impl Args {
         if self.grace_period == 0 && !self.force {
             // Without --force, the API server must still wait for the node to confirm termination.
             self.grace_period = 1;
-            self.wait = true;
         } else if self.force && self.grace_period < 0 {
             self.grace_period = 0;
         }
@@ -118,12 +113,7 @@ impl Args {
                 "Warning: Immediate deletion does not wait for confirmation that the running resource has been terminated. The resource may continue to run on the cluster indefinitely.",
             );
         }
-        Ok(match self.cascade.as_str() {
-            "background" | "true" => "Background",
-            "foreground" => "Foreground",
-            "orphan" | "false" => "Orphan",
-            other => bail!("invalid cascade value ({other}). Must be \"background\", \"foreground\", or \"orphan\""),
-        })
+        parse_cascade(&self.cascade)
     }
 }
 
@@ -132,38 +122,36 @@ impl Args {
 /// # Errors
 /// Returns the errors for all objects, worded as in kubectl. One failed deletion does not stop the others.
 pub async fn run(session: &Session, mut args: Args) -> anyhow::Result<()> {
+    let dry_run = args.dry_run.parse()?;
     if let Some(path) = &args.raw {
-        let response = session
-            .send(Request {
-                method: http::Method::DELETE,
-                ..Request::get(path.clone())
-            })
-            .await?;
-        return trierarch_console::output::emit_bytes(&response.body);
+        return crate::raw::send(session, http::Method::DELETE, path, &args.files, dry_run).await;
     }
     let policy = args.validate()?;
-    let dry_run = args.dry_run.parse()?;
     let timeout = match duration::parse(&args.timeout)? {
         Duration::ZERO => DEFAULT_TIMEOUT,
         limit => limit,
     };
-    let has_selector = args.selector.is_some() || args.field_selector.is_some() || args.all;
     let filter = ListFilter {
-        labels: args.selector.clone(),
-        fields: args.field_selector.clone(),
+        labels: args.selector.as_deref().and_then(Selector::labels),
+        fields: args.field_selector.as_deref().and_then(Selector::fields),
         all_namespaces: args.all_namespaces,
         all: args.all,
         chunk: DEFAULT_PAGE_SIZE,
     };
-    let ignore_missing = args.ignore_not_found.unwrap_or(has_selector);
-    let (targets, mut failures) = find_targets(session, &args, &filter, has_selector).await?;
+    let ignore_missing = args.ignore_not_found.unwrap_or(filter.replaces_names());
+    let (targets, mut failures) = find_targets(session, &args, &filter).await?;
+    if args.interactive {
+        errors::aggregate(std::mem::take(&mut failures))?;
+    }
     if args.interactive && !prompt_for_confirmation(&targets)? {
         return emit("deletion is cancelled\n");
     }
-    let mut options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": policy});
-    if args.grace_period >= 0 {
-        options["gracePeriodSeconds"] = json!(args.grace_period);
-    }
+    let deletion = Deletion {
+        policy,
+        grace_period_seconds: args.grace_period,
+        dry_run,
+        uid: None,
+    };
     let mut warned = false;
     let mut deleted = Vec::new();
     let no_targets = targets.is_empty();
@@ -177,7 +165,7 @@ pub async fn run(session: &Session, mut args: Args) -> anyhow::Result<()> {
             deleted.push((target, Value::Null));
             continue;
         }
-        match delete(session, &target, &options, dry_run).await {
+        match session.json(deletion.request(&target)).await {
             Ok(response) => {
                 emit(&deletion_message(&args, dry_run, &target))?;
                 deleted.push((target, response));
@@ -211,21 +199,11 @@ async fn find_targets(
     session: &Session,
     args: &Args,
     filter: &ListFilter,
-    has_selector: bool,
 ) -> anyhow::Result<(Vec<FetchedObject>, Vec<anyhow::Error>)> {
-    let discovery = session.discovery().await?;
-    let wanted = if args.files.is_empty() {
-        if args.what.is_empty() {
-            bail!("{}", select::NO_RESOURCES_MESSAGE);
-        }
-        let wanted = select::from_arguments(&discovery, &args.what, &session.namespace, filter)?;
-        if !has_selector && wanted.iter().any(|one| matches!(one, ObjectSelection::All { .. })) {
-            bail!("resource(s) were provided, but no name was specified");
-        }
-        wanted
-    } else {
-        select::from_files(&discovery, args.files.load()?, session)?
-    };
+    let wanted = Targets::new(&args.what, &args.files, filter)
+        .by_file_labels()
+        .resolve(session)
+        .await?;
     // An object specified by name does not have to be fetched before it is deleted.
     let (mut found, mut lists) = (Vec::new(), Vec::new());
     for selection in wanted {
@@ -234,9 +212,8 @@ async fn find_targets(
                 resource,
                 namespace,
                 name,
-                given,
+                source,
             } => {
-                let source = given.map(|given| given.source);
                 found.push(FetchedObject {
                     resource,
                     namespace,
@@ -282,11 +259,6 @@ fn deletion_message(args: &Args, dry_run: DryRun, target: &FetchedObject) -> Str
     )
 }
 
-async fn delete(session: &Session, target: &FetchedObject, options: &Value, dry_run: DryRun) -> anyhow::Result<Value> {
-    let path = format!("{}{}", target.path(), mutate::query(dry_run, "", ""));
-    session.json(Request::json(http::Method::DELETE, path, options)).await
-}
-
 /// Returns the UID of the deleted object, so that the caller does not wait for a new object with the same name.
 fn uid_of(response: &Value) -> Option<String> {
     response["details"]["uid"]
@@ -299,21 +271,19 @@ fn uid_of(response: &Value) -> Option<String> {
 ///
 /// # Errors
 /// Returns an error if the server rejects a request or the wait times out.
-pub async fn delete_and_wait(
-    session: &Session,
-    target: &FetchedObject,
-    grace_period: Option<i64>,
-) -> anyhow::Result<()> {
-    let mut options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background"});
-    if let Some(seconds) = grace_period {
-        options["gracePeriodSeconds"] = json!(seconds);
-    }
-    let response = delete(session, target, &options, DryRun::No).await?;
+pub async fn delete_and_wait(session: &Session, target: &FetchedObject) -> anyhow::Result<()> {
+    let deletion = Deletion {
+        uid: target.object["metadata"]["uid"].as_str(),
+        ..Deletion::default()
+    };
+    let response = session.json(deletion.request(target)).await?;
     waiting::until_gone(session, target, uid_of(&response).as_deref(), DEFAULT_TIMEOUT).await
 }
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

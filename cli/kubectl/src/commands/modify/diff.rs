@@ -62,6 +62,10 @@ async fn run_diff(session: &Session, args: &Args) -> anyhow::Result<bool> {
     if args.files.is_empty() {
         anyhow::bail!("must specify one of -f and -k");
     }
+    anyhow::ensure!(
+        args.server_side || !args.force_conflicts,
+        "--force-conflicts only works with --server-side"
+    );
     // The directory has a random name, so another user cannot create it first. It is meant for the current user only.
     let root = tempfile::Builder::new()
         .prefix("kubectl-diff-")
@@ -79,12 +83,12 @@ async fn run_diff(session: &Session, args: &Args) -> anyhow::Result<bool> {
 }
 
 async fn write_live_and_merged(session: &Session, args: &Args, live: &Path, merged: &Path) -> anyhow::Result<()> {
-    for (target, manifest) in crate::commands::apply::load_and_resolve(session, &args.files).await? {
+    for target in crate::select::manifests(session, &args.files).await? {
         let mut before = match session.get(&target.path()).await {
             Err(error) if errors::has_reason(&error, Reason::NotFound) => None,
             outcome => Some(outcome?),
         };
-        let mut after = dry_run_apply(session, args, &target, &manifest.object, before.as_ref())
+        let mut after = dry_run_apply(session, args, &target, &target.object, before.as_ref())
             .await
             .map_err(|error| with_source(error, "applying", target.source.as_deref()))?;
         mask_secret(before.as_mut(), &mut after);
@@ -136,8 +140,7 @@ async fn dry_run_apply(
     let query = mutate::query(DryRun::Server, manager, "Strict");
     let modified = last_applied::with_annotation(manifest);
     let Some(live) = live else {
-        let path = format!("{}{query}", target.resource.path(target.namespace.as_deref(), ""));
-        return session.json(Request::json(http::Method::POST, path, manifest)).await;
+        return mutate::create(session, &target.collection_path(), &query, manifest).await;
     };
     let schema = three_way::schema_of(&target.resource.group, &target.resource.version, &target.resource.kind);
     // If the object was never applied, do not show the last-applied annotation as a difference.

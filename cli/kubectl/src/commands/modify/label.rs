@@ -12,7 +12,7 @@ use crate::errors;
 use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
 use crate::print::OutputArgs;
-use crate::select::{self, DEFAULT_PAGE_SIZE, ListFilter};
+use crate::select::{DEFAULT_PAGE_SIZE, ListFilter, Selector, Targets};
 use crate::session::Session;
 
 /// Arguments of `label` and `annotate`.
@@ -111,6 +111,10 @@ fn split_arguments(words: &[String], map: MetadataMap) -> anyhow::Result<(Vec<St
     for word in &words[first..] {
         match word.split_once('=') {
             Some((key, value)) if !key.is_empty() => {
+                let problems = trierarch_api::names::label_value(value);
+                if map == MetadataMap::Labels && !problems.is_empty() {
+                    bail!("invalid label value: {word:?}: {}", problems.join(";"));
+                }
                 changes.set.insert(key.to_owned(), value.to_owned());
             }
             None if word.ends_with('-') && word.len() > 1 => changes.remove.push(word[..word.len() - 1].to_owned()),
@@ -146,17 +150,24 @@ pub async fn run(session: &Session, args: Args, map: MetadataMap) -> anyhow::Res
     if changes == Changes::default() && !args.list {
         bail!("at least one {} update is required", map.noun());
     }
+    if args.list && args.output.output.as_ref().is_some_and(|format| !format.is_empty()) {
+        bail!("--list and --output may not be specified together");
+    }
     if args.local {
         bail!("--local is not supported: use the upstream kubectl");
     }
     let filter = ListFilter {
-        labels: args.selector.clone(),
-        fields: args.field_selector.clone(),
+        labels: args.selector.as_deref().and_then(Selector::labels),
+        fields: args.field_selector.as_deref().and_then(Selector::fields),
         all_namespaces: args.all_namespaces,
         all: args.all,
         chunk: DEFAULT_PAGE_SIZE,
     };
-    let (found, mut failures) = select::find(session, &resource_args, &args.files, &filter).await?;
+    let (found, mut failures) = Targets::new(&resource_args, &args.files, &filter).find(session).await?;
+    let version = args.resource_version.as_ref().filter(|version| !version.is_empty());
+    if version.is_some() && (filter.replaces_names() || found.len() + failures.len() > 1) {
+        bail!("--resource-version may only be used with a single resource");
+    }
     let manager = args.field_manager.clone().unwrap_or_else(|| {
         if map == MetadataMap::Labels {
             "kubectl-label".to_owned()
@@ -181,10 +192,10 @@ pub async fn run(session: &Session, args: Args, map: MetadataMap) -> anyhow::Res
             let (patch, operation) = build_patch(&present, &changes, map);
             let mut object = target.object.clone();
             if let Some(mut patch) = patch {
-                if let Some(version) = &args.resource_version {
+                if let Some(version) = version {
                     patch["metadata"]["resourceVersion"] = json!(version);
                 }
-                if dry_run == DryRun::Client {
+                if dry_run == DryRun::Client || args.list {
                     trierarch_api::merge::json::merge(&mut object, &patch);
                 } else {
                     let query = mutate::query(dry_run, &manager, "");
@@ -269,11 +280,12 @@ fn build_patch(
 /// Parses `a=b,c=d` into a JSON object.
 ///
 /// # Errors
-/// Returns an error if a pair has no `=`.
+/// Returns an error if a pair has no key or no `=`. Empty text is an error too, because as a selector it would match
+/// everything.
 pub fn parse_pairs(text: &str) -> anyhow::Result<Value> {
     let mut map = serde_json::Map::new();
-    for pair in text.split(',').filter(|pair| !pair.is_empty()) {
-        let Some((key, value)) = pair.split_once('=') else {
+    for pair in text.split(',') {
+        let Some((key, value)) = pair.split_once('=').filter(|(key, _)| !key.is_empty()) else {
             bail!("unexpected label spec: {pair}")
         };
         map.insert(key.trim().to_owned(), json!(value.trim_start_matches('=').trim()));

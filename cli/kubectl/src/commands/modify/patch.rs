@@ -8,7 +8,7 @@ use crate::bool_flag::BoolFlag as _;
 use crate::manifest::{self, FileArgs};
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
 use crate::print::OutputArgs;
-use crate::select::{self, ListFilter};
+use crate::select::{ListFilter, Targets};
 use crate::session::Session;
 use crate::{errors, three_way};
 
@@ -76,21 +76,27 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
             bail!("must specify --patch or --patch-file containing the contents of the patch")
         }
     };
-    let mut documents = manifest::documents(&text).with_context(|| format!("unable to parse {text:?}"))?;
+    let documents = manifest::documents(&text).with_context(|| format!("unable to parse {text:?}"))?;
     manifest::warn_about_whitespace(&text, "the patch");
-    let Some(patch) = documents.pop() else {
+    let Some(patch) = documents.into_iter().next() else {
         bail!("unable to parse {text:?}: it is empty")
     };
-    let (found, mut failures) = select::find(session, &args.what, &args.files, &ListFilter::default()).await?;
-    for target in found {
+    let suffix = crate::path_segment::subresource_suffix(args.subresource.as_deref())?;
+    let (found, mut failures) = Targets::new(&args.what, &args.files, &ListFilter::default())
+        .find(session)
+        .await?;
+    if found.is_empty() && failures.is_empty() {
+        bail!("no objects passed to patch");
+    }
+    for mut target in found {
         let outcome = async {
+            let path = target.path() + &suffix;
             if dry_run == DryRun::Client {
-                return patch_locally(&target, kind, &patch);
+                if !suffix.is_empty() {
+                    target.object = session.get(&path).await?;
+                }
+                return patch_locally(&target.resource, &target.object, kind, &patch);
             }
-            let path = args
-                .subresource
-                .as_ref()
-                .map_or_else(|| target.path(), |sub| format!("{}/{sub}", target.path()));
             mutate::patch(
                 session,
                 &path,
@@ -122,24 +128,28 @@ fn without_version(object: &Value) -> Value {
     object
 }
 
-fn patch_locally(target: &select::FetchedObject, kind: PatchKind, patch: &Value) -> anyhow::Result<Value> {
+/// Returns the object as it would be after the patch.
+pub(super) fn patch_locally(
+    resource: &crate::discovery::Resource,
+    object: &Value,
+    kind: PatchKind,
+    patch: &Value,
+) -> anyhow::Result<Value> {
     let to_error = |error: trierarch_api::ApiError| anyhow::anyhow!("{}", error.message);
     match kind {
-        PatchKind::Json => {
-            trierarch_api::merge::json::patch(&target.object, patch.to_string().as_bytes()).map_err(to_error)
-        }
+        PatchKind::Json => trierarch_api::merge::json::patch(object, patch.to_string().as_bytes()).map_err(to_error),
         PatchKind::Strategic => {
-            let schema = three_way::schema_of(&target.resource.group, &target.resource.version, &target.resource.kind);
+            let schema = three_way::schema_of(&resource.group, &resource.version, &resource.kind);
             let Some(schema) = schema else {
                 bail!(
                     "strategic merge patch is not supported for {}",
-                    target.resource.group_resource()
+                    resource.group_resource()
                 )
             };
-            trierarch_api::merge::strategic::apply(&schema, &target.object, patch).map_err(to_error)
+            trierarch_api::merge::strategic::apply(&schema, object, patch).map_err(to_error)
         }
         _ => {
-            let mut object = target.object.clone();
+            let mut object = object.clone();
             trierarch_api::merge::json::merge(&mut object, patch);
             Ok(object)
         }

@@ -9,12 +9,15 @@ use trierarch_client::{PatchKind, Request};
 use trierarch_console::output::{line, note};
 
 use crate::bool_flag::BoolFlag as _;
+use crate::deletion::{Deletion, parse_cascade};
 use crate::errors::{self, with_source};
 use crate::manifest::{self, FileArgs};
 use crate::mutate::{self, DryRun, DryRunArgs, Report, ValidateArgs};
+use crate::path_segment::subresource_suffix;
 use crate::print::printer::{list_of, without_managed_fields};
 use crate::print::{OutputArgs, yaml};
-use crate::select::{self, ListFilter};
+use crate::recreate::Recreation;
+use crate::select::{self, FetchedObject, ListFilter, Selector, Targets};
 use crate::session::Session;
 use crate::{last_applied, three_way};
 
@@ -52,10 +55,11 @@ pub struct ReplaceArgs {
     pub field_manager: String,
     /// Send the file unchanged in a PUT request to this raw API path
     #[arg(long, value_name = "PATH")]
+    #[arg(conflicts_with_all = ["output", "template", "force", "save_config", "subresource", "field_manager"])]
     pub raw: Option<String>,
-    /// Accepted for compatibility and ignored
-    #[arg(long, hide = true)]
-    pub cascade: Option<String>,
+    /// With --force, the deletion policy for dependent objects: background, foreground or orphan
+    #[arg(long, default_value = "background")]
+    pub cascade: String,
 }
 
 /// Replaces objects.
@@ -69,70 +73,112 @@ pub async fn replace(session: &Session, args: ReplaceArgs) -> anyhow::Result<()>
     if args.files.is_empty() {
         bail!("must specify --filename to replace");
     }
-    if let Some(path) = &args.raw {
-        let Some(file) = args.files.filename.first() else {
-            bail!("--raw requires a file: specify one with -f")
-        };
-        let text = if file == "-" {
-            trierarch_console::text_file::read_from(std::io::stdin())?
-        } else {
-            trierarch_console::text_file::read(file)?
-        };
-        let request = Request {
-            method: http::Method::PUT,
-            content_type: Some("application/json".to_owned()),
-            body: Some(text.into()),
-            ..Request::get(path.clone())
-        };
-        return trierarch_console::output::emit_bytes(&session.send(request).await?.body);
+    if args.grace_period >= 0 && !args.force {
+        bail!("--grace-period must have --force specified");
     }
+    let suffix = subresource_suffix(args.subresource.as_deref())?;
+    if args.force && !suffix.is_empty() {
+        bail!("--subresource cannot be used with --force, which deletes the whole object");
+    }
+    let deletion = Deletion {
+        policy: parse_cascade(&args.cascade)?,
+        grace_period_seconds: args.grace_period,
+        ..Deletion::default()
+    };
     let query = mutate::query(dry_run, &args.field_manager, args.validate.parse()?);
-    let mut failures = Vec::new();
-    for (target, manifest) in crate::commands::apply::load_and_resolve(session, &args.files).await? {
-        let annotated =
-            args.save_config || manifest.object["metadata"]["annotations"][last_applied::ANNOTATION].is_string();
-        let object = if annotated {
-            last_applied::with_annotation(&manifest.object)
-        } else {
-            manifest.object
-        };
-        let source = target.source.as_deref();
-        let outcome = async {
-            if dry_run == DryRun::Client {
-                return Ok(object.clone());
-            }
-            if args.force {
-                match crate::commands::delete::delete_and_wait(
-                    session,
-                    &target,
-                    (args.grace_period >= 0).then_some(args.grace_period),
-                )
-                .await
-                {
-                    Err(error) if errors::has_reason(&error, Reason::NotFound) => {}
-                    outcome => {
-                        outcome?;
-                        line(format!("{} {:?} deleted", target.resource.kind_name(), target.name))?;
-                    }
-                }
-                let path = format!("{}{query}", target.resource.path(target.namespace.as_deref(), ""));
-                return session.json(Request::json(http::Method::POST, path, &object)).await;
-            }
-            let subresource_suffix = args
-                .subresource
-                .as_ref()
-                .map(|sub| format!("/{sub}"))
-                .unwrap_or_default();
-            let path = format!("{}{subresource_suffix}{query}", target.path());
-            session.json(Request::json(http::Method::PUT, path, &object)).await
-        }
+    if let Some(path) = &args.raw {
+        return crate::raw::send(
+            session,
+            http::Method::PUT,
+            &args.validate.add_to(path)?,
+            &args.files,
+            dry_run,
+        )
         .await;
+    }
+
+    let mut targets = select::manifests(session, &args.files).await?;
+    for target in &mut targets {
+        if args.save_config || target.object["metadata"]["annotations"][last_applied::ANNOTATION].is_string() {
+            target.object = last_applied::with_annotation(&target.object);
+        }
+    }
+    if args.force && dry_run == DryRun::No {
+        Box::pin(check_replacements(session, &args, &targets)).await?;
+    }
+
+    let mut failures = Vec::new();
+    for target in &targets {
+        let outcome = if dry_run == DryRun::Client {
+            Ok(target.object.clone())
+        } else if args.force {
+            Box::pin(force_replace(session, &args, target, deletion, &query)).await
+        } else {
+            let path = format!("{}{suffix}{query}", target.path());
+            session
+                .json(Request::json(http::Method::PUT, path, &target.object))
+                .await
+        };
         match outcome {
             Ok(stored) => report.show(&stored, "replaced")?,
-            Err(error) => failures.push(with_source(error, "replacing", source)),
+            Err(error) => failures.push(with_source(error, "replacing", target.source.as_deref())),
         }
     }
     errors::aggregate(failures)
+}
+
+impl ReplaceArgs {
+    fn recreation<'a>(&'a self, target: &'a FetchedObject, live: &'a Value) -> anyhow::Result<Recreation<'a>> {
+        Ok(Recreation {
+            target,
+            live,
+            new: &target.object,
+            field_manager: &self.field_manager,
+            validation: self.validate.parse()?,
+        })
+    }
+}
+
+/// Looks for invalid objects before the first deletion, because that of a namespace or an owner also deletes later
+/// objects. Other refusals may end when the earlier objects exist.
+async fn check_replacements(session: &Session, args: &ReplaceArgs, targets: &[FetchedObject]) -> anyhow::Result<()> {
+    if targets.is_empty() {
+        bail!("no objects passed to replace");
+    }
+
+    for target in &targets[1..] {
+        let live = match session.get(&target.path()).await {
+            Err(error) if errors::has_reason(&error, Reason::NotFound) => continue,
+            live => live?,
+        };
+        let recreation = args.recreation(target, &live)?;
+        if let Err(error) = recreation.check(session).await
+            && (errors::has_reason(&error, Reason::Invalid) || errors::has_reason(&error, Reason::BadRequest))
+        {
+            recreation.report_kept();
+            return Err(with_source(error, "replacing", target.source.as_deref()));
+        }
+    }
+    Ok(())
+}
+
+async fn force_replace(
+    session: &Session,
+    args: &ReplaceArgs,
+    target: &FetchedObject,
+    deletion: Deletion<'_>,
+    query: &str,
+) -> anyhow::Result<Value> {
+    let live = match session.get(&target.path()).await {
+        Err(error) if errors::has_reason(&error, Reason::NotFound) => {
+            return mutate::create(session, &target.collection_path(), query, &target.object).await;
+        }
+        live => live?,
+    };
+
+    let stored = args.recreation(target, &live)?.run(session, deletion).await?;
+    line(format!("{} {:?} deleted", target.resource.kind_name(), target.name))?;
+    Ok(stored)
 }
 
 /// Arguments of `edit`.
@@ -177,13 +223,20 @@ const HEADER: &str = "# Please edit the object below. Lines beginning with a '#'
 /// Returns an error if the objects cannot be read, the editor fails, or the user leaves a rejected edit unchanged.
 pub async fn edit(session: &Session, args: EditArgs) -> anyhow::Result<()> {
     let filter = ListFilter {
-        labels: args.selector.clone(),
+        labels: args.selector.as_deref().and_then(Selector::labels),
         ..ListFilter::default()
     };
-    let (found, failures) = select::find(session, &args.what, &args.files, &filter).await?;
+    args.validate.parse()?;
+    let suffix = subresource_suffix(args.subresource.as_deref())?;
+    let (mut found, failures) = Targets::new(&args.what, &args.files, &filter).find(session).await?;
     errors::aggregate(failures)?;
     if found.is_empty() {
         bail!("edit cancelled, no objects found");
+    }
+    if !suffix.is_empty() {
+        for target in &mut found {
+            target.object = session.get(&(target.path() + &suffix)).await?;
+        }
     }
     let as_json = match args.output.as_str() {
         "yaml" => false,
@@ -268,7 +321,7 @@ fn open_editor(path: &std::path::Path) -> anyhow::Result<()> {
 async fn save(
     session: &Session,
     args: &EditArgs,
-    found: &[select::FetchedObject],
+    found: &[FetchedObject],
     originals: &[Value],
     edited: &str,
 ) -> anyhow::Result<()> {
@@ -281,6 +334,8 @@ async fn save(
                 .iter()
                 .all(|field| object[field] == edited_manifest.object[field])
                 && object["metadata"]["name"] == edited_manifest.object["metadata"]["name"]
+                && (object["metadata"]["namespace"] == edited_manifest.object["metadata"]["namespace"]
+                    || originals.len() == 1)
         };
         let Some((target, before)) = found.iter().zip(originals).find(|(_, before)| is_same_object(before)) else {
             bail!("At least one of apiVersion, kind and name was changed");
@@ -299,11 +354,7 @@ async fn save(
         if args.output_patch {
             line(format!("Patch: {patch}"))?;
         }
-        let subresource_suffix = args
-            .subresource
-            .as_ref()
-            .map(|sub| format!("/{sub}"))
-            .unwrap_or_default();
+        let subresource_suffix = subresource_suffix(args.subresource.as_deref())?;
         mutate::patch(
             session,
             &format!("{}{subresource_suffix}", target.path()),

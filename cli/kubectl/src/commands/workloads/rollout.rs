@@ -14,7 +14,7 @@ use crate::bool_flag::BoolFlag as _;
 use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
 use crate::print::OutputArgs;
-use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter};
+use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, Selector, Targets};
 use crate::session::Session;
 use crate::waiting::{self, CheckOutcome};
 use crate::{errors, pods};
@@ -117,22 +117,15 @@ async fn find_workloads(
         bail!("required resource not specified");
     }
     let filter = ListFilter {
-        labels: which.selector.clone(),
-        all: which.what.len() == 1,
+        labels: which.selector.as_deref().and_then(Selector::labels),
         chunk: DEFAULT_PAGE_SIZE,
         ..ListFilter::default()
     };
-    let has_type_name_form = which.what.iter().any(|word| word.contains('/'));
-    select::find(
-        session,
-        &which.what,
-        &which.files,
-        &ListFilter {
-            all: filter.all && !has_type_name_form,
-            ..filter
-        },
-    )
-    .await
+    // `rollout restart deployment` means all of them, but an empty selector must not.
+    Targets::new(&which.what, &which.files, &filter)
+        .type_selects_all(which.selector.is_none())
+        .find(session)
+        .await
 }
 
 /// Runs a `rollout` subcommand.
@@ -457,7 +450,7 @@ async fn revisions(session: &Session, workload: &FetchedObject) -> anyhow::Resul
         bail!("the object has no selector")
     };
     let filter = ListFilter {
-        labels: Some(labels),
+        labels: Selector::labels(&labels),
         ..ListFilter::default()
     };
     let namespace = workload.namespace.as_deref().unwrap_or_default();

@@ -14,7 +14,7 @@ use crate::bool_flag::BoolFlag as _;
 use crate::commands::create::Common;
 use crate::mutate::{self, DryRun, Report};
 use crate::remote::{self, RemoteRequest, Sink, StdioSink};
-use crate::select::FetchedObject;
+use crate::select::{FetchedObject, ListFilter, Targets};
 use crate::session::Session;
 use crate::{errors, last_applied, pods};
 
@@ -26,6 +26,7 @@ Examples:
   kubectl run shell --image=busybox -it --rm --restart=Never -- sh     a shell in a pod that is deleted on exit
   kubectl run web --image=shop:1 --env=MODE=fast --labels=app=web
   kubectl run web --image=shop:1 --dry-run=client -o yaml")]
+#[command(mut_arg("field_manager", |flag| flag.default_value("kubectl-run")))]
 pub struct RunArgs {
     /// Name of the pod
     pub name: String,
@@ -89,9 +90,14 @@ pub struct RunArgs {
     pub words: Vec<String>,
 }
 
+/// Returns the value of a flag, unless it is empty. The real kubectl then uses the flag's default.
+fn non_empty(flag: &Option<String>) -> Option<&String> {
+    flag.as_ref().filter(|text| !text.is_empty())
+}
+
 impl RunArgs {
     fn pod(&self) -> anyhow::Result<Value> {
-        let labels = match &self.labels {
+        let labels = match non_empty(&self.labels) {
             Some(labels) => crate::commands::label::parse_pairs(labels)?,
             None => json!({"run": self.name}),
         };
@@ -104,7 +110,10 @@ impl RunArgs {
         }
         let mut variables = Vec::new();
         for variable in &self.env {
-            let Some((name, value)) = variable.split_once('=').filter(|(name, _)| !name.is_empty()) else {
+            let Some((name, value)) = variable
+                .split_once('=')
+                .filter(|(name, _)| super::set::is_variable_name(name))
+            else {
                 bail!("invalid env: {variable}")
             };
             variables.push(json!({"name": name, "value": value}));
@@ -130,7 +139,7 @@ impl RunArgs {
         if !self.annotations.is_empty() {
             pod["metadata"]["annotations"] = crate::commands::label::parse_pairs(&self.annotations.join(","))?;
         }
-        match (&self.overrides, self.override_type.as_str()) {
+        match (non_empty(&self.overrides), self.override_type.as_str()) {
             (None, _) => Ok(pod),
             (Some(text), kind) => {
                 let patch: Value =
@@ -179,7 +188,20 @@ pub async fn run(session: &Session, args: RunArgs) -> anyhow::Result<()> {
     if args.expose && args.port.is_none() {
         bail!("--port must be set when exposing a service");
     }
+    // An unset variable leaves the registry, the tag or the digest empty.
+    if args
+        .image
+        .split(['/', '@'])
+        .any(|part| part.is_empty() || part.starts_with(':') || part.ends_with(':'))
+    {
+        bail!("invalid image name {:?}: invalid reference format", args.image);
+    }
+    duration::parse(&args.pod_running_timeout)?;
     let mut pod = args.pod()?;
+    anyhow::ensure!(
+        pod["metadata"].is_object(),
+        "invalid --overrides: the pod has no metadata"
+    );
     if session.namespace_given {
         pod["metadata"]["namespace"] = json!(session.namespace);
     }
@@ -189,52 +211,46 @@ pub async fn run(session: &Session, args: RunArgs) -> anyhow::Result<()> {
             &json!({"metadata": {"annotations": {FROM_START_ALLOWED: "true"}}}),
         );
     }
-    if args.common.save_config {
-        pod = last_applied::with_annotation(&pod);
-    }
     let report = Report::new(&args.common.output, dry_run)?;
-    let query = mutate::query(dry_run, "kubectl-run", args.common.validate.parse()?);
-    let mut objects = vec![(format!("/api/v1/namespaces/{}/pods", session.namespace), pod)];
+    let query = mutate::query(dry_run, &args.common.field_manager, args.common.validate.parse()?);
+    let mut objects = vec![("pods", pod)];
     if args.expose {
         let port = args.port.unwrap_or(0);
         let service = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": args.name},
             "spec": {"ports": [{"port": port, "protocol": "TCP", "targetPort": port}], "selector": objects[0].1["metadata"]["labels"]},
             "status": {"loadBalancer": {}}});
-        objects.insert(
-            0,
-            (format!("/api/v1/namespaces/{}/services", session.namespace), service),
-        );
+        objects.push(("services", service));
     }
-    let mut stored = Value::Null;
-    for (path, object) in objects {
-        stored = if dry_run == DryRun::Client {
-            object
-        } else {
-            session
-                .json(Request::json(http::Method::POST, format!("{path}{query}"), &object))
-                .await?
-        };
-        if !attach {
-            report.show(&stored, "created")?;
+
+    // The pod comes first, so that a name that is taken does not expose another pod.
+    let mut created = Vec::new();
+    for (plural, mut object) in objects {
+        if args.common.save_config {
+            object = last_applied::with_annotation(&object);
         }
+        if dry_run != DryRun::Client {
+            let collection = format!("/api/v1/namespaces/{}/{plural}", session.namespace);
+            object = mutate::create(session, &collection, &query, &object).await?;
+        }
+        if !attach {
+            report.show(&object, "created")?;
+        }
+        created.push((plural, object));
     }
     if !attach {
         return Ok(());
     }
-    let outcome = attach_to_pod(session, &args, &stored).await;
-    if args.rm {
-        let target = FetchedObject {
-            resource: session.discovery().await?.resource("pods")?,
-            namespace: Some(session.namespace.clone()),
-            name: args.name.clone(),
-            object: Value::Null,
-            source: None,
-        };
-        crate::commands::delete::delete_and_wait(session, &target, None).await?;
+
+    let outcome = Box::pin(attach_to_pod(session, &args, &created[0].1)).await;
+    for (plural, object) in created.into_iter().filter(|_| args.rm) {
+        let target = FetchedObject::new(session.discovery().await?.resource(plural)?, object)?;
+        crate::commands::delete::delete_and_wait(session, &target).await?;
         if !args.quiet {
             line(format!(
-                "pod {:?} deleted from {} namespace",
-                args.name, session.namespace
+                "{} {:?} deleted from {} namespace",
+                target.resource.kind_name(),
+                target.name,
+                session.namespace
             ))?;
         }
     }
@@ -323,13 +339,7 @@ async fn attach_to_pod(session: &Session, args: &RunArgs, pod: &Value) -> anyhow
     if args.restart != "Never" {
         return Ok(());
     }
-    let target = FetchedObject {
-        resource: session.discovery().await?.resource("pods")?,
-        namespace: Some(session.namespace.clone()),
-        name: args.name.clone(),
-        object: Value::Null,
-        source: None,
-    };
+    let target = FetchedObject::new(session.discovery().await?.resource("pods")?, pod)?;
     let completed_pod = crate::waiting::until(session, &target, timeout, |current| {
         Ok(
             match current.map(|pod| pod["status"]["phase"].as_str().unwrap_or_default()) {
@@ -363,6 +373,7 @@ Examples:
   kubectl expose deploy/web --port=80 --target-port=8080
   kubectl expose pod web-1 --name=front --port=80
   kubectl expose rc/store --port=6379 --type=NodePort")]
+#[command(mut_arg("field_manager", |flag| flag.default_value("kubectl-expose")))]
 pub struct ExposeArgs {
     /// Object to expose: TYPE NAME or TYPE/NAME
     #[arg(value_name = "WHAT")]
@@ -430,7 +441,7 @@ fn build_service(args: &ExposeArgs, object: &Value) -> anyhow::Result<Value> {
     if let Some(address) = &args.external_ip {
         spec["externalIPs"] = json!([address]);
     }
-    let labels = match &args.labels {
+    let labels = match non_empty(&args.labels) {
         Some(labels) => crate::commands::label::parse_pairs(labels)?,
         None => object["metadata"]["labels"].clone(),
     };
@@ -449,7 +460,7 @@ fn build_service(args: &ExposeArgs, object: &Value) -> anyhow::Result<Value> {
 /// Returns the selector from `--selector`, or else the one that matches the pods of `object`.
 fn service_selector(args: &ExposeArgs, object: &Value) -> anyhow::Result<Value> {
     let kind = object["kind"].as_str().unwrap_or_default();
-    let selector = match (&args.selector, kind) {
+    let selector = match (non_empty(&args.selector), kind) {
         (Some(text), _) => crate::commands::label::parse_pairs(text)?,
         (None, "Pod") => match &object["metadata"]["labels"] {
             Value::Object(labels) if !labels.is_empty() => Value::Object(labels.clone()),
@@ -518,7 +529,7 @@ fn declared_ports(object: &Value) -> Vec<(u64, String)> {
 
 /// Returns the Service's ports: those in `--port`, or else all that are `declared`.
 fn service_ports(args: &ExposeArgs, declared: &[(u64, String)]) -> anyhow::Result<Vec<Value>> {
-    let numbers: Vec<u64> = match &args.port {
+    let numbers: Vec<u64> = match non_empty(&args.port) {
         Some(text) => text
             .split(',')
             .map(|port| {
@@ -543,7 +554,7 @@ fn service_ports(args: &ExposeArgs, declared: &[(u64, String)]) -> anyhow::Resul
                     .map(|(_, protocol)| protocol.clone())
             })
             .unwrap_or_else(|| "TCP".to_owned());
-        let target = match &args.target_port {
+        let target = match non_empty(&args.target_port) {
             Some(text) => text.parse::<u64>().map_or_else(|_name| json!(text), |port| json!(port)),
             None => json!(number),
         };
@@ -561,15 +572,20 @@ fn service_ports(args: &ExposeArgs, declared: &[(u64, String)]) -> anyhow::Resul
 /// # Errors
 /// Returns the errors for all objects, worded as in kubectl.
 pub async fn expose(session: &Session, args: ExposeArgs) -> anyhow::Result<()> {
-    let (found, mut failures) = crate::select::find(session, &args.what, &args.files, &Default::default()).await?;
+    let (found, mut failures) = Targets::new(&args.what, &args.files, &ListFilter::default())
+        .find(session)
+        .await?;
     let dry_run = args.common.dry_run.parse()?;
     let report = Report::new(&args.common.output, dry_run)?;
-    let query = mutate::query(dry_run, "kubectl-expose", args.common.validate.parse()?);
+    let query = mutate::query(dry_run, &args.common.field_manager, args.common.validate.parse()?);
     for exposed in found {
         let outcome = async {
             let mut object = build_service(&args, &exposed.object)?;
             if session.namespace_given {
                 object["metadata"]["namespace"] = json!(session.namespace);
+            }
+            if args.common.save_config {
+                object = last_applied::with_annotation(&object);
             }
             if dry_run == DryRun::Client {
                 return Ok(object);

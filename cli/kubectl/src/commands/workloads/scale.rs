@@ -9,7 +9,7 @@ use crate::bool_flag::BoolFlag as _;
 use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
 use crate::print::OutputArgs;
-use crate::select::{self, DEFAULT_PAGE_SIZE, ListFilter};
+use crate::select::{DEFAULT_PAGE_SIZE, ListFilter, Selector, Targets};
 use crate::session::Session;
 use crate::{errors, waiting};
 
@@ -54,7 +54,7 @@ pub struct Args {
 /// Runs `kubectl scale`.
 ///
 /// # Errors
-/// Returns the errors for all objects, worded as in kubectl. One failure does not stop the remaining objects.
+/// Returns errors worded as in kubectl. As there, the command ends at the first object that cannot be scaled.
 pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     let Some(replicas) = args.replicas else {
         bail!("required flag(s) \"replicas\" not set")
@@ -62,17 +62,26 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     if replicas < 0 {
         bail!("The --replicas=COUNT flag is required, and COUNT must be greater than or equal to 0");
     }
+    if args.current_replicas < -1 {
+        bail!("The --current-replicas must specify an integer of -1 or greater");
+    }
     let dry_run = args.dry_run.parse()?;
     let report = Report::new(&args.output, dry_run)?;
     let filter = ListFilter {
-        labels: args.selector.clone(),
+        labels: args.selector.as_deref().and_then(Selector::labels),
         all: args.all,
         chunk: DEFAULT_PAGE_SIZE,
         ..ListFilter::default()
     };
-    let (found, mut failures) = select::find(session, &args.what, &args.files, &filter).await?;
+    let (found, mut failures) = Targets::new(&args.what, &args.files, &filter)
+        .by_file_labels()
+        .find(session)
+        .await?;
     if found.is_empty() && failures.is_empty() {
         bail!("no objects passed to scale");
+    }
+    if !args.resource_version.is_empty() && found.len() > 1 {
+        bail!("cannot use --resource-version with multiple resources");
     }
     let timeout = duration::parse(&args.timeout)?;
     for target in found {
@@ -137,7 +146,10 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
                 report.show(&object, "scaled")?;
             }
             Ok(()) => report.show(&target.object, "scaled")?,
-            Err(error) => failures.push(error),
+            Err(error) => {
+                failures.push(error);
+                break;
+            }
         }
     }
     errors::aggregate(failures)

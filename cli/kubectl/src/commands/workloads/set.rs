@@ -8,7 +8,7 @@ use crate::bool_flag::BoolFlag as _;
 use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
 use crate::print::OutputArgs;
-use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter};
+use crate::select::{DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, Selector, Targets};
 use crate::session::Session;
 use crate::{errors, three_way};
 
@@ -87,9 +87,13 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     };
     let dry_run = args.dry_run.parse()?;
     let report = Report::new(&args.output, dry_run)?;
-    let is_change = |word: &&String| word.contains('=') || !is_set_image && word.ends_with('-');
-    let changes: Vec<String> = args.words.iter().filter(is_change).cloned().collect();
-    let resource_args: Vec<String> = args.words.iter().filter(|word| !is_change(word)).cloned().collect();
+    let (resource_args, changes) = split_arguments(&args.words, is_set_image)?;
+    if is_set_image && (args.list || args.containers != "*") {
+        bail!("--list and --containers work only with set env: name the container as in CONTAINER=IMAGE");
+    }
+    if args.list && args.output.output.as_ref().is_some_and(|format| !format.is_empty()) {
+        bail!("--list and --output may not be specified together");
+    }
     if resource_args.is_empty() && args.files.is_empty() {
         bail!("one or more resources must be specified as <resource> <name> or <resource>/<name>");
     }
@@ -104,22 +108,27 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
         );
     }
     let filter = ListFilter {
-        labels: args.selector.clone(),
+        labels: args.selector.as_deref().and_then(Selector::labels),
         all: args.all,
         chunk: DEFAULT_PAGE_SIZE,
         ..ListFilter::default()
     };
-    let (found, mut failures) = select::find(session, &resource_args, &args.files, &filter).await?;
+    let (found, failures) = Targets::new(resource_args, &args.files, &filter).find(session).await?;
+    errors::aggregate(failures)?;
+    let mut failures = Vec::new();
     for target in found {
         let outcome = async {
             let mut object = target.object.clone();
+            if !pod_spec(&mut object.clone()).is_object() {
+                bail!("{} is not a pod and does not have a pod template", target.title());
+            }
             if is_set_image {
-                set_images(&mut object, &changes)?;
+                set_images(&mut object, changes)?;
             } else {
+                set_variables(&mut object, changes, &args.containers)?;
                 if args.list {
-                    return print_variables(&object, &target).map(|()| None);
+                    return print_variables(&object, &target, &args.containers).map(|()| None);
                 }
-                set_variables(&mut object, &changes, &args.containers)?;
             }
             let schema = three_way::schema_of(&target.resource.group, &target.resource.version, &target.resource.kind);
             let patch = three_way::patch(schema.as_deref(), &target.object, &object, &target.object);
@@ -152,6 +161,59 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
         }
     }
     errors::aggregate(failures)
+}
+
+/// Splits the arguments into objects and changes, and refuses changes that contradict each other.
+fn split_arguments(words: &[String], is_set_image: bool) -> anyhow::Result<(&[String], &[String])> {
+    let is_change = |word: &String| word.contains('=') || !is_set_image && word.ends_with('-');
+    let (objects, changes) = words.split_at(words.iter().position(is_change).unwrap_or(words.len()));
+
+    for change in changes {
+        if !is_change(change) {
+            bail!("all resources must be specified before the changes: {change}");
+        }
+        let Some((name, _)) = change.split_once('=') else {
+            continue;
+        };
+        if is_set_image {
+            if name == "*" && changes.iter().any(|other| !other.starts_with("*=")) {
+                bail!(
+                    "all containers are already specified by *, but saw more than one container_name=container_image pairs"
+                );
+            }
+        } else if !is_variable_name(name) {
+            bail!(
+                "{name:?} is not a valid key name: use letters, digits, '_', '-' and '.', and do not start with a digit"
+            );
+        } else if changes.contains(&format!("{name}-")) {
+            bail!("can not both modify and remove the same environment variable in the same command");
+        }
+    }
+    Ok((objects, changes))
+}
+
+/// Returns whether kubectl accepts the name of an environment variable. It is stricter than the server.
+pub(super) fn is_variable_name(name: &str) -> bool {
+    name.starts_with(|letter: char| !letter.is_ascii_digit()) && trierarch_api::names::config_key(name).is_empty()
+}
+
+/// Returns whether `--containers` selects a container.
+fn is_selected(container: &Value, patterns: &str) -> bool {
+    patterns
+        .split(',')
+        .any(|pattern| matches_pattern(container["name"].as_str().unwrap_or_default(), pattern))
+}
+
+/// Returns whether a name matches a pattern in which `*` stands for any text.
+fn matches_pattern(name: &str, pattern: &str) -> bool {
+    let Some((prefix, pattern)) = pattern.split_once('*') else {
+        return name == pattern;
+    };
+    name.strip_prefix(prefix).is_some_and(|rest| {
+        (0..=rest.len())
+            .filter_map(|at| rest.get(at..))
+            .any(|end| matches_pattern(end, pattern))
+    })
 }
 
 /// Returns the pod spec of a pod or workload.
@@ -194,12 +256,14 @@ fn set_images(object: &mut Value, changes: &[String]) -> anyhow::Result<()> {
 }
 
 fn set_variables(object: &mut Value, changes: &[String], containers: &str) -> anyhow::Result<()> {
+    let mut has_match = false;
     let spec = pod_spec(object);
     for part in ["initContainers", "containers"] {
         for container in spec.get_mut(part).and_then(Value::as_array_mut).into_iter().flatten() {
-            if containers != "*" && !containers.split(',').any(|name| container["name"] == name) {
+            if !is_selected(container, containers) {
                 continue;
             }
+            has_match = true;
             let mut variables = container["env"].as_array().cloned().unwrap_or_default();
             for change in changes {
                 match change.split_once('=') {
@@ -210,7 +274,7 @@ fn set_variables(object: &mut Value, changes: &[String], containers: &str) -> an
                             None => variables.push(variable),
                         }
                     }
-                    None => variables.retain(|have| have["name"] != change.trim_end_matches('-')),
+                    None => variables.retain(|have| have["name"].as_str() != change.strip_suffix('-')),
                 }
             }
             if !variables.is_empty() || container["env"].is_array() {
@@ -218,12 +282,21 @@ fn set_variables(object: &mut Value, changes: &[String], containers: &str) -> an
             }
         }
     }
+    if !has_match {
+        let title = crate::print::name::name(object);
+        trierarch_console::output::note(format!(
+            "Warning: {title} does not have any containers matching {containers:?}"
+        ));
+    }
     Ok(())
 }
 
-fn print_variables(object: &Value, target: &FetchedObject) -> anyhow::Result<()> {
+fn print_variables(object: &Value, target: &FetchedObject, containers: &str) -> anyhow::Result<()> {
     let mut object = object.clone();
     for container in pod_spec(&mut object)["containers"].as_array().into_iter().flatten() {
+        if !is_selected(container, containers) {
+            continue;
+        }
         let name = container["name"].as_str().unwrap_or_default();
         trierarch_console::output::line(format!(
             "# {} {}, container {name}",

@@ -23,7 +23,7 @@ pub fn heading(input: &Input<'_>, resource: &Resource, namespace: &str) -> Marku
             .filter(|each| position(each).is_some()),
     );
     kinds.sort_by_key(|each| position(each));
-    let path = resource.path(Some(namespace).filter(|name| !name.is_empty()), "");
+    let path = resource.collection_path(Some(namespace).filter(|name| !name.is_empty()));
     let entries = match resource.kind.as_str() {
         "Ingress" | "HTTPRoute" => input.data.objects(&path).unwrap_or_default(),
         _ => Vec::new(),

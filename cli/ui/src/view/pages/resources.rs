@@ -93,7 +93,7 @@ pub fn list(input: &Input<'_>, resource: &Arc<Resource>, namespace: &str) -> Pag
     } else {
         let objects = input
             .data
-            .table(&resource.path(Some(namespace).filter(|name| !name.is_empty()), ""));
+            .table(&resource.collection_path(Some(namespace).filter(|name| !name.is_empty())));
         objects.map(|objects| table::render(input, &name, objects, resource.namespaced && namespace.is_empty()))
     };
     let controls = html! {

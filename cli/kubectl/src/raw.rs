@@ -1,0 +1,44 @@
+//! `--raw` of the commands that write: sends a file unchanged to an API path.
+
+use anyhow::{Context as _, bail, ensure};
+use trierarch_client::Request;
+use trierarch_console::output::emit_bytes;
+use trierarch_console::text_file;
+
+use crate::manifest::FileArgs;
+use crate::mutate::DryRun;
+use crate::session::Session;
+
+/// Sends the request and prints the response.
+///
+/// # Errors
+/// Returns an error for a dry run, because an arbitrary path may not support one, or if the request fails.
+pub async fn send(
+    session: &Session,
+    method: http::Method,
+    path: &str,
+    files: &FileArgs,
+    dry_run: DryRun,
+) -> anyhow::Result<()> {
+    ensure!(dry_run == DryRun::No, "--raw and --dry-run are mutually exclusive");
+    ensure!(!files.recursive, "--raw and --recursive are mutually exclusive");
+    ensure!(
+        path.starts_with('/'),
+        "--raw must be a valid URL path: {path:?} does not start with /"
+    );
+
+    let text = match (files.filename.as_slice(), &files.kustomize) {
+        ([], None) => None,
+        ([file], None) if file == "-" => Some(text_file::read_from(std::io::stdin())?),
+        ([file], None) => Some(text_file::read(file).with_context(|| format!("cannot read {file:?}"))?),
+        _ => bail!("--raw can only use a single local file or stdin"),
+    };
+
+    let request = Request {
+        method,
+        content_type: text.is_some().then(|| "application/json".to_owned()),
+        body: text.map(Into::into),
+        ..Request::get(path)
+    };
+    emit_bytes(&session.send(request).await?.body)
+}
