@@ -30,11 +30,16 @@ pub fn is_needed(words: &[OsString], parsed: &Result<ArgMatches, clap::Error>) -
         Ok(matches) => uses_missing_feature(&crate::command(), matches),
         Err(error) if matches!(error.kind(), ErrorKind::UnknownArgument | ErrorKind::InvalidSubcommand) => {
             // The real kubectl lacks `history`, and an unknown top-level command is a plugin or a mistake.
-            let partial = crate::command().ignore_errors(true).try_get_matches_from(words);
-            partial.is_ok_and(|matches| matches.subcommand_name().is_some_and(|name| name != "history"))
+            command_name(words).is_some_and(|name| name != "history")
         }
         Err(_) => false,
     }
+}
+
+/// Returns the name of the command, even if the rest of the command line is invalid.
+pub fn command_name(words: &[OsString]) -> Option<String> {
+    let partial = crate::command().ignore_errors(true).try_get_matches_from(words).ok()?;
+    partial.subcommand_name().map(str::to_owned)
 }
 
 fn uses_missing_feature(command: &clap::Command, matches: &ArgMatches) -> bool {

@@ -232,10 +232,19 @@ pub fn main(args: Vec<OsString>) -> ExitCode {
     {
         return report(Err(error));
     }
-    match parsed.and_then(|matches| Program::from_arg_matches(&matches)) {
-        Ok(program) => report(run(program.args)),
+    let code = match parsed.and_then(|matches| Program::from_arg_matches(&matches)) {
+        Ok(program) => match run(program.args) {
+            Err(error) if error.is::<trierarch_console::exit::Exit>() => return report(Err(error)),
+            outcome => report(outcome),
+        },
         Err(error) => report_parse_error(&error, &words),
+    };
+
+    // For `diff`, the exit code 1 means that there are differences, upon which scripts apply them.
+    if code == ExitCode::FAILURE && fallback::command_name(&words).as_deref() == Some("diff") {
+        return ExitCode::from(2);
     }
+    code
 }
 
 fn report(outcome: anyhow::Result<()>) -> ExitCode {

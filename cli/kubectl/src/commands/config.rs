@@ -638,7 +638,7 @@ fn set(paths: &[PathBuf], path: &str, value: Option<&str>) -> anyhow::Result<()>
         bail!("property path {path} must include an entry name and a field, such as contexts.lab.namespace")
     };
     ensure!(
-        section != "contexts" || ["cluster", "user", "namespace", "extensions"].contains(&field),
+        value.is_none() || section != "contexts" || ["cluster", "user", "namespace", "extensions"].contains(&field),
         "unable to parse {path} at {field}: a context has cluster, user and namespace"
     );
     match value {

@@ -115,11 +115,22 @@ pub fn resolve_object(
         manifest.object["metadata"]["namespace"] = Value::String(namespace.to_owned());
         return Ok((resource, Some(namespace.to_owned())));
     }
-    if namespace_given && object_namespace != namespace {
+    if namespace_given {
+        require_namespace(&object_namespace, namespace)?;
+    }
+    check_namespace(&object_namespace)?;
+    Ok((resource, Some(object_namespace)))
+}
+
+/// Checks that an object is in the namespace of the command.
+///
+/// # Errors
+/// Returns an error, worded as in kubectl, if the namespaces differ.
+pub fn require_namespace(object_namespace: &str, namespace: &str) -> anyhow::Result<()> {
+    if object_namespace != namespace {
         bail!(
             "the namespace from the provided object {object_namespace:?} does not match the namespace {namespace:?}. You must pass '--namespace={object_namespace}' to perform this operation."
         );
     }
-    check_namespace(&object_namespace)?;
-    Ok((resource, Some(object_namespace)))
+    Ok(())
 }

@@ -11,7 +11,7 @@ mod tests;
 use anyhow::ensure;
 use trierarch_api::Reason;
 
-pub use self::files::{load, resolve_object};
+pub use self::files::{load, require_namespace, resolve_object};
 pub use self::list::{DEFAULT_PAGE_SIZE, ListFilter, items_of, list, list_failure, query};
 pub use self::object::{FetchedObject, ObjectSelection, fetch};
 pub use self::selector::Selector;

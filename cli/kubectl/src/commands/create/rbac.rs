@@ -59,7 +59,7 @@ async fn rules(session: &Session, args: &RuleArgs) -> anyhow::Result<Vec<Value>>
     }
     let discovery = session.discovery().await?;
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
-    for word in &args.resource {
+    for word in distinct(&args.resource) {
         let (name, sub) = word
             .split_once('/')
             .map_or((word.as_str(), None), |(name, sub)| (name, Some(sub)));
@@ -81,11 +81,7 @@ async fn rules(session: &Session, args: &RuleArgs) -> anyhow::Result<Vec<Value>>
             None => groups.push((group, vec![resource])),
         }
     }
-    let verbs: Vec<&String> = if args.verb.iter().any(|verb| verb == "*") {
-        args.verb.iter().filter(|verb| *verb == "*").collect()
-    } else {
-        args.verb.iter().collect()
-    };
+    let verbs = distinct(&args.verb);
     groups.sort();
     Ok(groups
         .into_iter()
@@ -97,6 +93,18 @@ async fn rules(session: &Session, args: &RuleArgs) -> anyhow::Result<Vec<Value>>
             rule
         })
         .collect())
+}
+
+/// Returns verbs or resources without repetitions, or only `*` if it is among them.
+fn distinct(words: &[String]) -> Vec<&String> {
+    let has_wildcard = words.iter().any(|word| word == "*");
+    let mut found = Vec::new();
+    for word in words {
+        if !found.contains(&word) && (word == "*" || !has_wildcard) {
+            found.push(word);
+        }
+    }
+    found
 }
 
 /// Refuses a verb that has a meaning only for other resources.
@@ -167,7 +175,7 @@ pub async fn cluster_role(session: &Session, args: &ClusterRoleArgs) -> anyhow::
         {
             bail!("nonResourceURL should start with /");
         }
-        all.push(json!({"nonResourceURLs": args.non_resource_urls, "verbs": args.rule.verb}));
+        all.push(json!({"nonResourceURLs": args.non_resource_urls, "verbs": distinct(&args.rule.verb)}));
     }
     object["rules"] = json!(all);
     Ok(object)

@@ -46,16 +46,12 @@ pub struct Args {
 /// Runs `kubectl diff`.
 ///
 /// # Errors
-/// Returns [`Exit`] with code 1 if there are differences, and with code 2 on any failure.
+/// Returns [`Exit`] with code 1 if there are differences. The program exits with code 2 on any other error.
 pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
-    match run_diff(session, &args).await {
-        Ok(false) => Ok(()),
-        Ok(true) => Err(Exit(1).into()),
-        Err(error) => {
-            trierarch_console::output::note(errors::explain(&error).0);
-            Err(Exit(2).into())
-        }
+    if run_diff(session, &args).await? {
+        return Err(Exit(1).into());
     }
+    Ok(())
 }
 
 async fn run_diff(session: &Session, args: &Args) -> anyhow::Result<bool> {

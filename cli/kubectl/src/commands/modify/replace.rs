@@ -233,6 +233,10 @@ pub async fn edit(session: &Session, args: EditArgs) -> anyhow::Result<()> {
     if found.is_empty() {
         bail!("edit cancelled, no objects found");
     }
+    // The edited objects are told apart only by kind and name.
+    for namespace in found.iter().filter_map(|target| target.namespace.as_deref()) {
+        select::require_namespace(namespace, &session.namespace)?;
+    }
     if !suffix.is_empty() {
         for target in &mut found {
             target.object = session.get(&(target.path() + &suffix)).await?;
@@ -334,8 +338,6 @@ async fn save(
                 .iter()
                 .all(|field| object[field] == edited_manifest.object[field])
                 && object["metadata"]["name"] == edited_manifest.object["metadata"]["name"]
-                && (object["metadata"]["namespace"] == edited_manifest.object["metadata"]["namespace"]
-                    || originals.len() == 1)
         };
         let Some((target, before)) = found.iter().zip(originals).find(|(_, before)| is_same_object(before)) else {
             bail!("At least one of apiVersion, kind and name was changed");

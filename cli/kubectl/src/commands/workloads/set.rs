@@ -165,7 +165,8 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
 
 /// Splits the arguments into objects and changes, and refuses changes that contradict each other.
 fn split_arguments(words: &[String], is_set_image: bool) -> anyhow::Result<(&[String], &[String])> {
-    let is_change = |word: &String| word.contains('=') || !is_set_image && word.ends_with('-');
+    let is_change =
+        |word: &String| word.contains('=') && !word.starts_with('=') || !is_set_image && word.ends_with('-');
     let (objects, changes) = words.split_at(words.iter().position(is_change).unwrap_or(words.len()));
 
     for change in changes {
@@ -265,8 +266,13 @@ fn set_variables(object: &mut Value, changes: &[String], containers: &str) -> an
             }
             has_match = true;
             let mut variables = container["env"].as_array().cloned().unwrap_or_default();
-            for change in changes {
+            for (at, change) in changes.iter().enumerate() {
                 match change.split_once('=') {
+                    // As in the real kubectl, the first value of a repeated name counts.
+                    Some((name, _))
+                        if changes[..at]
+                            .iter()
+                            .any(|earlier| earlier.starts_with(&format!("{name}="))) => {}
                     Some((name, value)) => {
                         let variable = json!({"name": name, "value": value});
                         match variables.iter_mut().find(|have| have["name"] == name) {
