@@ -44,7 +44,7 @@ pub(crate) fn check_generation(state_dir: &Path, name: &str) -> io::Result<()> {
     for entry in std::fs::read_dir(state_dir)? {
         let other = entry?.file_name().to_string_lossy().into_owned();
         if other.parse::<u64>().is_ok() {
-            let text = format!("the file CURRENT does not name the directory {other}, which holds the state");
+            let text = format!("the file `current` does not name the directory {other}, which holds the state");
             return Err(io::Error::other(corruption_message(&text)));
         }
     }
@@ -95,10 +95,10 @@ mod tests {
         std::fs::rename(path("000001"), path("000002")).unwrap();
 
         assert!(open().unwrap_err().is_damage());
-        std::fs::remove_file(path("CURRENT")).unwrap();
+        std::fs::remove_file(path("current")).unwrap();
         assert!(open().unwrap_err().is_damage());
 
-        std::fs::write(path("CURRENT"), "000002").unwrap();
+        std::fs::write(path("current"), "000002").unwrap();
         assert!(path("000002/CURRENT").exists());
         open().unwrap();
     }
