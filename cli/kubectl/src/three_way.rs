@@ -46,8 +46,8 @@ pub fn replaces_a_list(patch: &Value) -> bool {
     }
 }
 
-/// Returns the paths of the fields in which `current` differs both from `original` and from `patched`: those that a patch
-/// overwrites after another client has changed them. A list counts as one field.
+/// Returns the paths of the fields in which `current` differs both from `original` and from `patched`: those that a
+/// patch overwrites after another client has changed them. A list counts as one field.
 pub fn overwritten_fields(original: &Value, current: &Value, patched: &Value) -> Vec<String> {
     if current == original || current == patched {
         return Vec::new();

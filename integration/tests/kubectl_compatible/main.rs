@@ -13,6 +13,7 @@
 
 mod copies;
 mod fallback;
+mod mistakes;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
@@ -377,6 +378,11 @@ fn world() -> Result<World> {
 const OLDEST_MINOR: u32 = 32;
 
 fn main() -> ExitCode {
+    if std::env::args().any(|word| word == "--mistakes") {
+        let mut steps = Steps::with_filter((), None);
+        steps.step("mistakes", |()| mistakes::main());
+        return steps.finish();
+    }
     match minor_version(&real_client()) {
         Ok(minor) if minor < OLDEST_MINOR => {
             println!(
@@ -406,6 +412,7 @@ fn main() -> ExitCode {
         })
         .step("messages_and_errors", |world| world.compare(MESSAGES, 37, false))
         .step("changes", |world| world.compare(CHANGES, 37, true))
+        .step("mistakes", |_| mistakes::replay())
         .step("copies", |world| {
             if world.cluster.is_none() {
                 println!("     cannot build an image for an external cluster: skipping the comparison of cp");

@@ -46,7 +46,8 @@ pub struct Args {
     #[arg(short = 'l', long)]
     pub selector: Option<String>,
     /// Send the file unchanged in a POST request to this raw API path
-    #[arg(long, value_name = "PATH", conflicts_with_all = ["selector", "output", "template", "save_config", "field_manager"])]
+    #[arg(long, value_name = "PATH")]
+    #[arg(conflicts_with_all = ["selector", "output", "template", "save_config", "field_manager"])]
     pub raw: Option<String>,
 }
 

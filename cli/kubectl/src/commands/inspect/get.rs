@@ -82,7 +82,8 @@ pub struct Args {
     #[arg(long)]
     pub subresource: Option<String>,
     /// Send a GET request to this raw API path and print the response
-    #[arg(long, value_name = "PATH", conflicts_with_all = ["filename", "output", "template", "field_selector", "sort_by", "subresource"])]
+    #[arg(long, value_name = "PATH")]
+    #[arg(conflicts_with_all = ["filename", "output", "template", "field_selector", "sort_by", "subresource"])]
     pub raw: Option<String>,
     /// Maximum number of objects to fetch per list request
     #[arg(long, default_value_t = DEFAULT_PAGE_SIZE)]

@@ -76,8 +76,8 @@ pub struct Args {
     pub output: Option<String>,
     /// Send a DELETE request to this raw API path
     #[arg(long, value_name = "PATH")]
-    #[arg(conflicts_with_all = ["what", "selector", "field_selector", "all", "all_namespaces", "interactive", "output"])]
-    #[arg(conflicts_with_all = ["grace_period", "force", "now", "cascade", "timeout", "ignore_not_found"])]
+    #[arg(conflicts_with_all = ["what", "selector", "field_selector", "all", "all_namespaces", "interactive"])]
+    #[arg(conflicts_with_all = ["grace_period", "force", "now", "cascade", "timeout", "ignore_not_found", "output"])]
     pub raw: Option<String>,
     /// Prompt for confirmation before deleting
     #[arg(short, long, bool_flag(false))]
