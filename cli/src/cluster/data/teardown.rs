@@ -7,7 +7,7 @@ use anyhow::Context as _;
 
 use trierarch_primitives::stored;
 
-use crate::cluster::supervisor::{self, SupervisorCommand};
+use crate::cluster::supervisor::SupervisorCommand;
 use crate::cluster::topology::Topology;
 use crate::cluster::{kept_volumes, shared_folders, stop};
 use crate::data_dir::entries::CLUSTER_ENTRIES;
