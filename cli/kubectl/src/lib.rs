@@ -296,8 +296,6 @@ async fn dispatch(mut args: Args) -> anyhow::Result<()> {
         KubectlCommand::Proxy(_) => return unsupported("proxy"),
         verb => verb,
     };
-    // As in the real kubectl, an empty namespace means that of the context.
-    args.globals.namespace.take_if(|namespace| namespace.is_empty());
     let must_match_version = std::mem::take(&mut args.globals.match_server_version);
     let session = Session::open(&args.globals)?;
     if must_match_version {

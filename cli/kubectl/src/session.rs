@@ -38,19 +38,23 @@ impl Session {
     /// Reads the configuration and builds the client. No request is sent yet.
     ///
     /// # Errors
-    /// Returns the same errors as [`config::connect`], or an error if the namespace is empty or invalid.
+    /// Returns the same errors as [`config::connect`], or an error if the namespace is invalid.
     pub fn open(globals: &Globals) -> anyhow::Result<Self> {
         anyhow::ensure!(
             !globals.match_server_version,
             "--match-server-version works only with kubectl commands"
         );
-        let Connection { client, namespace } = config::connect(globals)?;
+        // As in the real kubectl, an empty namespace counts as absent.
+        let mut globals = globals.clone();
+        globals.namespace.take_if(|namespace| namespace.is_empty());
+
+        let Connection { client, namespace } = config::connect(&globals)?;
         crate::path_segment::check_namespace(&namespace)?;
         Ok(Self {
             client,
             namespace,
             namespace_given: globals.namespace.is_some(),
-            globals: globals.clone(),
+            globals,
             discovery: OnceCell::new(),
             printed_warnings: RefCell::default(),
         })

@@ -174,6 +174,9 @@ async fn empty_values_and_dry_runs_change_nothing() {
         let message = fails(&opened.run(line));
         assert!(message.contains(refusal), "{line}: {message}");
     }
+    for line in ["kept list -n ''", "changes -n ''"] {
+        succeeds(&opened.run(line));
+    }
     assert_eq!(opened.json(OBJECTS), opened.recorded("objects.json"));
 
     let changed = opened.json("kubectl label -n recorded secret/secret changed=yes -o json");

@@ -95,7 +95,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn dispatch(args: &Args) -> anyhow::Result<()> {
-    refuse_empty_namespace(&args.globals)?;
+    if !matches!(args.action, Action::List(_) | Action::Target(target::Action::List)) {
+        refuse_empty_namespace(&args.globals)?;
+    }
     let session = &Session::open(&args.globals)?;
     match &args.action {
         Action::Target(action) => Box::pin(target::run(session, action)).await,

@@ -9,7 +9,7 @@ use trierarch_console::output::{emit, note};
 use trierarch_console::{clock, duration, tabs};
 use trierarch_history::{ChangeFilter, ChangedObject, Group};
 
-use super::history::{cell, kubectl_error, print, refuse_empty_namespace, time_cell};
+use super::history::{cell, kubectl_error, print, time_cell};
 use crate::bool_flag::BoolFlag as _;
 use crate::commands::undo::cluster_flags;
 use crate::globals::Globals;
@@ -69,7 +69,6 @@ async fn list(args: &Args) -> anyhow::Result<()> {
         .as_deref()
         .map(|text| past_time(text, clock::now()))
         .transpose()?;
-    refuse_empty_namespace(&args.globals)?;
     let session = Session::open(&args.globals)?;
     if !args.all_namespaces && (session.namespace_given || !Box::pin(may_list_everywhere(&session)).await?) {
         filter.namespace = Some(session.namespace.clone());

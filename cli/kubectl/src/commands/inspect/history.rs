@@ -49,7 +49,6 @@ pub struct Args {
 /// # Errors
 /// Fails if the arguments are invalid or the history cannot be read.
 pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
-    refuse_empty_namespace(&session.globals)?;
     if let [types] = &args.object[..]
         && !types.contains('/')
     {
@@ -79,8 +78,8 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Refuses `-n ""`, as from an unset variable. In Trierarch's own commands, it must select neither all namespaces nor
-/// that of the context.
+/// Refuses `-n ""`, as from an unset variable. In Trierarch's own commands that write, it must select neither all
+/// namespaces nor that of the context.
 pub(crate) fn refuse_empty_namespace(globals: &Globals) -> anyhow::Result<()> {
     ensure!(
         globals.namespace.as_deref() != Some(""),

@@ -80,7 +80,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn dispatch(args: &Args) -> anyhow::Result<()> {
-    refuse_empty_namespace(&args.globals)?;
+    if !matches!(args.action, Action::List { .. }) {
+        refuse_empty_namespace(&args.globals)?;
+    }
     let session = Session::open(&args.globals)?;
     let list: Value = session.client.get(VOLUMES).await?;
     let is_selected =
