@@ -81,6 +81,9 @@ fn survives_backups_and_moves(case: &Case<'_>, engine: &Engine) -> Result<()> {
         let backup = Target::MAIN.back_up(case, "")?;
         case.beside(&round.to_string(), |copy| {
             Target::MAIN.run(case, &format!("restore {backup} --to-namespace {}", copy.namespace))?;
+            // The copy has no replicas, because it mounts the original's `/committed`. It writes nothing there.
+            let scale = format!("kubectl -n {} scale {WEB} --replicas 1", copy.namespace);
+            succeed(&mut copy.shell(&scale))?;
             engine.verify(copy, &rows)
         })?;
     }
