@@ -196,7 +196,8 @@ browserTest("a user without root or a cluster replays a lesson", async (page) =>
   await see(page, ".lab-caption", "delayed by 80 ms");
   await page.keyboard.press("ArrowLeft");
   await see(page, ".lab-caption", "The run begins");
-  await button(page, /m3 becomes a candidate in term 2/).click();
+  const candidacies = page.getByRole("button", { name: /becomes a candidate in term 2/ });
+  await candidacies.last().click();
   await see(page, ".lab-summary", "m2 and m3 split the votes");
   await page.getByLabel("Speed").selectOption("4");
   await button(page, "Play").click();

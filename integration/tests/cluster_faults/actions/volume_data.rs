@@ -49,6 +49,9 @@ fn back_up_and_restore(world: &World) -> Result<()> {
     let copy = format!("{COPY_PREFIX}{}", started.as_micros());
     let restore = format!("backup restore {name} --to-namespace {copy}");
     world.persist("the restore of the ledger", || run(world, &restore))?;
+    // The copy has no replicas, because it mounts the witness directory. It writes only its own file there.
+    let start = format!("kubectl scale statefulset/{LEDGER} --replicas 1 -n {copy}");
+    world.persist("the start of the copy", || world.trierarch_as_admin(&start))?;
     let records = world.persist("the pod of the copy", || {
         let text = std::fs::read_to_string(world.witness_dir().join(&copy))?;
         ensure!(text.ends_with("\nend"), "its report is incomplete");
