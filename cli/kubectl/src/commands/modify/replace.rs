@@ -233,7 +233,7 @@ pub async fn edit(session: &Session, args: EditArgs) -> anyhow::Result<()> {
     if found.is_empty() {
         bail!("edit cancelled, no objects found");
     }
-    // The edited objects are told apart only by kind and name.
+    // The edited objects are identified only by kind and name, so they must be in one namespace.
     for namespace in found.iter().filter_map(|target| target.namespace.as_deref()) {
         select::require_namespace(namespace, &session.namespace)?;
     }
