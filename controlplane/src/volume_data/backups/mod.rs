@@ -212,8 +212,7 @@ async fn remove_unneeded(
     mut backups: Vec<Backup>,
 ) -> anyhow::Result<usize> {
     // Another master may just have prepared a restore.
-    fresh_view(services).await?;
-    let needed = restores::needed_backups(services);
+    let needed = restores::checked_needed_backups(&fresh_view(services).await?)?;
     backups.retain(|backup| !needed.contains(&backup.name));
     if !backups.is_empty() {
         // This comes first, so that no volume names a missing backup if the master is killed.

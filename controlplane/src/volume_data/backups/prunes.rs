@@ -73,8 +73,9 @@ impl Prunes {
     fn begin(&self, interval: SignedDuration, target: &str, now: Timestamp) -> Result<(), Timestamp> {
         let mut records = self.0.lock();
         let record = records.entry(target.to_owned()).or_default();
-        let next = record.last.and_then(|last| last.checked_add(interval).ok());
-        if let Some(next) = next.filter(|next| now < *next) {
+        // A prune that ran while the clock was far ahead must not block all prunes until that time.
+        let recent = record.last.filter(|last| now.duration_since(*last).abs() < interval);
+        if let Some(next) = recent.and_then(|last| last.checked_add(interval).ok()) {
             return Err(next);
         }
         record.last = Some(now);
@@ -117,5 +118,16 @@ mod tests {
         assert_eq!(delete(false, now), Ok(()));
         prunes.note_backup("t", None);
         assert_eq!([delete(false, now), delete(false, later)], [Err(later), Ok(())]);
+    }
+
+    #[test]
+    fn a_jump_of_the_clock_in_either_direction_allows_one_prune() {
+        let prunes = Prunes::default();
+
+        for hours in [0, 10_000, 1] {
+            let now = Timestamp::UNIX_EPOCH + SignedDuration::from_hours(hours);
+            assert_eq!(prunes.begin(INTERVAL, "t", now), Ok(()));
+            assert_eq!(prunes.begin(INTERVAL, "t", now), Err(now + INTERVAL));
+        }
     }
 }

@@ -22,6 +22,7 @@ use trierarch_api::transfer::{self, Phase, Transfer};
 use trierarch_api::volumes::{CLAIMS, VOLUMES};
 use trierarch_api::{ApiError, ObjectKey, Reason, Snapshot};
 use trierarch_apiserver::User;
+use trierarch_apiserver::apiserver::StoreSnapshot;
 use trierarch_apiserver::clock::Deadline;
 use trierarch_apiserver::local::DeleteOptions;
 use trierarch_apiserver::message::request_info::RequestInfo;
@@ -150,9 +151,28 @@ fn status_in(view: &dyn Snapshot, namespace: &str, name: &str) -> Result<Restore
     Ok(status)
 }
 
-/// Returns the names of the backups that unfinished restores need, which must not be deleted.
+/// Returns the names of the backups that unfinished restores need. It omits restores that cannot be read.
 pub(super) fn needed_backups(services: &Services) -> BTreeSet<String> {
     needed_in(&services.server.snapshot())
+}
+
+/// Returns the names of the backups that must not be deleted.
+///
+/// # Errors
+/// Fails if an object that may need a backup is damaged, or its encryption key is unavailable.
+pub(super) fn checked_needed_backups(snapshot: &StoreSnapshot) -> anyhow::Result<BTreeSet<String>> {
+    let needed = needed_in(snapshot);
+
+    // A list omits a damaged object without recording a failed read.
+    let is_complete = [RESTORES, VOLUMES]
+        .iter()
+        .all(|resource| snapshot.list(resource, None).len() == snapshot.view.count(&ObjectKey::prefix(resource, None)));
+    anyhow::ensure!(
+        is_complete && !snapshot.has_failed_read(),
+        "cannot check which backups are being restored, because a Restore, claim or volume cannot be read: see the \
+         master's log"
+    );
+    Ok(needed)
 }
 
 fn needed_in(view: &dyn Snapshot) -> BTreeSet<String> {

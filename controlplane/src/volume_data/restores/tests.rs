@@ -313,3 +313,33 @@ fn a_request_without_names_overwrites_nothing() {
     assert!(world.decide("monday", json!({"overwrite": [""]})).is_err());
     assert_eq!(world.decide("monday", json!({})).unwrap().spec.claims, []);
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_backup_may_be_deleted_while_a_restore_or_volume_is_damaged() {
+    use crate::encryption::tests::fixture::{Master, new_bundle};
+
+    for resource in [RESTORES, VOLUMES] {
+        let dir = tempfile::tempdir().unwrap();
+        let master = Master::alone(dir.path(), &new_bundle(), Default::default())
+            .await
+            .unwrap();
+        assert!(checked_needed_backups(&master.server.snapshot()).unwrap().is_empty());
+
+        crate::internal_record::put_undecodable(&master.store, &ObjectKey::bytes_of(&resource, "", "a")).await;
+        checked_needed_backups(&master.server.snapshot()).unwrap_err();
+        master.stop().await;
+    }
+}
+
+#[test]
+fn a_jump_of_the_clock_does_not_release_the_backup_of_a_running_overwrite() {
+    let world = World::new();
+    world.bind("a", "n1");
+    world.request("monday", json!({"overwrite": ["a"]}));
+    world.request("abandoned", json!({"claims": ["b"]}));
+    world.settle();
+
+    world.wait(365 * 86_400);
+    assert_eq!(world.cluster.list(&RESTORES).len(), 1);
+    assert_eq!(Vec::from_iter(needed_in(&world.cluster.view())), ["monday"]);
+}
