@@ -182,4 +182,43 @@ mod tests {
         }
         master.stop().await;
     }
+
+    /// The runner discards the plan after a failed read.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_damaged_account_does_not_count_as_gone() {
+        use crate::encryption::tests::fixture::{Master, new_bundle};
+
+        let dir = tempfile::tempdir().unwrap();
+        let master = Master::alone(dir.path(), &new_bundle(), Default::default())
+            .await
+            .unwrap();
+        let controller = TokenSecrets {
+            server: Arc::clone(&master.server),
+            ca_pem: String::new(),
+        };
+        master.create("configmaps", "creates-the-namespace", "").await;
+
+        let annotations = json!({"kubernetes.io/service-account.name": "a", ACCOUNT_UID: "u"});
+        let secret = json!({
+            "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
+            "metadata": {"name": "token", "namespace": "shop", "annotations": annotations},
+        });
+        master.local().create(&SECRETS, "shop", secret).await.unwrap();
+
+        let is_deleted = || {
+            let view = master.server.snapshot();
+            let context = Context {
+                view: &view,
+                now: jiff::Timestamp::UNIX_EPOCH,
+                failure: None,
+            };
+            let plan = controller.decide(&ObjectKey::new(SECRETS, "shop", "token"), &context);
+            matches!(plan.actions[..], [Action::Delete { .. }]) && !view.has_failed_read()
+        };
+        assert!(is_deleted());
+
+        crate::internal_record::put_undecodable(&master.store, b"/serviceaccounts/shop/a").await;
+        assert!(!is_deleted());
+        master.stop().await;
+    }
 }

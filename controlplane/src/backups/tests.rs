@@ -87,6 +87,18 @@ async fn backups_run_when_due_and_prune_only_their_own_series() {
     store.close().await;
 }
 
+#[tokio::test]
+async fn an_unreadable_target_is_not_an_empty_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("backups");
+    let target = Target::Directory(path.clone());
+    assert!(target.list().await.unwrap().is_empty());
+
+    // Even root cannot read a link to itself.
+    std::os::unix::fs::symlink(&path, &path).unwrap();
+    target.list().await.unwrap_err();
+}
+
 #[test]
 fn unsupported_urls_are_not_treated_as_directories() {
     for text in ["gs://bucket", "s3:///prefix"] {

@@ -107,3 +107,35 @@ async fn a_cancelled_process_can_still_print_and_remove_its_lock() {
     }
     wait_for(root.path().join("unlocked")).await;
 }
+
+#[tokio::test]
+async fn nothing_is_forgotten_without_the_id_of_a_snapshot() {
+    let root = tempfile::tempdir().unwrap();
+    let restic = scripted(root.path(), ": >called");
+
+    restic.forget(&[]).await.unwrap();
+    restic.forget(&[String::new()]).await.unwrap_err();
+    assert!(!root.path().join("called").exists());
+
+    restic.forget(&["a".repeat(ID_LENGTH)]).await.unwrap();
+    assert!(root.path().join("called").exists());
+}
+
+#[tokio::test]
+async fn a_failed_or_partial_listing_is_not_an_empty_repository() {
+    let root = tempfile::tempdir().unwrap();
+
+    for (script, is_complete) in [
+        ("echo '[]'", true),
+        (":", false),
+        ("echo '[]'; exit 1", false),
+        ("echo '[]'; echo 'could not load snapshot aa' >&2", false),
+    ] {
+        let restic = scripted(root.path(), script);
+        assert_eq!(
+            restic.snapshots(&["a".to_owned()]).await.is_ok(),
+            is_complete,
+            "{script}"
+        );
+    }
+}

@@ -123,3 +123,37 @@ fn a_pod_that_has_to_wait_gets_an_event_with_the_reason() {
         assert!(fixture.world.take_events().contains(reason), "{reason}");
     }
 }
+
+#[test]
+fn a_jump_of_the_clock_does_not_shorten_the_timeout() {
+    let fixture = Fixture::new("n2,n3", &json!({}));
+    fixture.wait(30, &["n2", "n3"]);
+
+    fixture.world.wait(86_400);
+    assert_eq!(fixture.wait(30, &["n2", "n3"]), "db");
+    assert_eq!(fixture.wait(10, &["n2", "n3"]), "");
+}
+
+#[test]
+fn the_leader_of_a_restored_store_waits_the_full_timeout_for_an_old_lease() {
+    let mut fixture = Fixture::new("n2,n3", &json!({}));
+    fixture.wait(30, &["n2", "n3"]);
+
+    let controller = Failover::new(fixture.liveness.clone());
+    fixture.world = World::with_cluster(Arc::clone(&fixture.world.cluster), controller);
+    assert_eq!(fixture.wait(30, &["n2", "n3"]), "db");
+    assert_eq!(fixture.wait(10, &["n2", "n3"]), "");
+}
+
+#[test]
+fn an_unreadable_lease_or_node_starts_no_takeover() {
+    for (key, expected) in [
+        (ObjectKey::new(LEASES, LEASE_NAMESPACE, "n1"), "db"),
+        (ObjectKey::new(NODES, "", "n1"), "db"),
+        (ObjectKey::new(LEASES, LEASE_NAMESPACE, "unrelated"), ""),
+    ] {
+        let fixture = Fixture::new("n2,n3", &json!({}));
+        fixture.world.cluster.make_unreadable(&key);
+        assert_eq!(fixture.wait(40, &["n2", "n3"]), expected);
+    }
+}

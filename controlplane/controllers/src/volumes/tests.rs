@@ -503,3 +503,56 @@ fn the_directory_of_a_bound_claim_survives_a_missing_node_and_class_and_any_time
     world.wait(10_000 * HOUR);
     assert_eq!(world.status(&volume)["phase"], "Bound");
 }
+
+#[test]
+fn nothing_is_recycled_without_a_node_or_a_path() {
+    let world = World::new(Volumes);
+    let volume = released_for_recycling(&world, &[]);
+    assert_eq!(world.names(&PODS), "");
+
+    world
+        .cluster
+        .add(json!({"apiVersion": "v1", "kind": "Node", "metadata": {"name": "n1"}}));
+    for (path, is_recycled) in [("", false), ("/", false), ("//.", false), ("/data", true)] {
+        world
+            .cluster
+            .change(&volume, |volume| volume["spec"]["hostPath"]["path"] = path.into());
+        let plan = world.decide(&volume);
+        assert_eq!(
+            matches!(plan.actions[..], [crate::Action::Create { .. }]),
+            is_recycled,
+            "{path}"
+        );
+    }
+}
+
+#[test]
+fn a_recycler_does_not_run_again_after_a_jump_of_the_clock() {
+    let world = World::new(Volumes);
+    released_for_recycling(&world, &["n1"]);
+    let recycler = world.cluster.list(&PODS)[0].key();
+    world.edit(
+        &recycler,
+        json!({"metadata": {"finalizers": ["a/b"]}, "status": {"phase": "Succeeded"}}),
+    );
+    world.remove(&recycler);
+    let next = claim(&world, "b", json!({}));
+
+    world.wait(10_000 * HOUR);
+    assert_eq!(world.names(&PODS), "");
+
+    world.delete(&next);
+    assert_eq!(world.names(&PODS), recycler.name);
+}
+
+/// The runner discards the plan after a failed read. This comes before every reclaim policy.
+#[test]
+fn an_unreadable_claim_is_a_failed_read_for_its_volume() {
+    let world = World::new(Volumes);
+    let [claim, volume] = used_directory(&world);
+    assert!(!world.cluster.view().has_failed_read());
+
+    world.cluster.make_unreadable(&claim);
+    let _discarded = world.decide(&volume);
+    assert!(world.cluster.view().has_failed_read());
+}

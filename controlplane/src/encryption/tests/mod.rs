@@ -1,6 +1,7 @@
 //! Tests of the migration, the rotation and restores, with real stores.
 
 mod broken_plugin;
+mod deletions;
 pub(crate) mod fixture;
 mod mock_kms;
 

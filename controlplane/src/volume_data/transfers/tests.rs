@@ -529,3 +529,19 @@ fn unreadable_annotations_are_refused_and_stored_ones_can_be_removed() {
     assert!(accepts("other", Some("value")) && accepts(ANNOTATION, None));
     assert!(!accepts(ANNOTATION, Some(r#"{"id": "new"}"#)));
 }
+
+#[test]
+fn overwritten_data_is_kept_although_the_clock_jumps_before_each_step() {
+    let mut world = World::new();
+    assert!(!world.step(), "a transfer without volumes does nothing");
+
+    world.request_overwrite();
+    let name = transfer::kept_name("a", "t");
+    while world.cluster.get(&VOLUMES, "", &name).is_none() {
+        world.cluster.advance(std::time::Duration::from_secs(365 * 86_400));
+        assert!(world.step());
+    }
+
+    assert!(kept::expiry(&world.volume(&name)).unwrap() > world.cluster.now());
+    assert_eq!(world.finish(), None);
+}

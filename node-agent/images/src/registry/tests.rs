@@ -604,3 +604,25 @@ async fn sha512_content_is_accepted_verified_and_collected() {
     assert_eq!(client.send("DELETE", &path, &[], b"").await.status, 202);
     assert_eq!(client.registry.store.gc(later).unwrap().blobs, 2);
 }
+
+#[tokio::test]
+async fn a_jump_of_the_clock_collects_only_uploads_without_a_manifest() {
+    let client = Client::new();
+    let collect = |now| client.registry.store.gc_orphans(now).unwrap().blobs;
+    let later = crate::clock::now() + 1000 * crate::UPLOAD_GRACE;
+    assert_eq!(collect(later), 0);
+
+    let layer = archive(&[file("a", b"1")]);
+    let (manifest, config) = manifest(&layer);
+    for blob in [layer, config, b"abandoned".to_vec()] {
+        assert_eq!(client.push_blob("app", &blob).await.status, 201);
+    }
+    let pushed = client
+        .send("PUT", "/v2/app/manifests/v1", &[MANIFEST_TYPE], &manifest)
+        .await;
+    assert_eq!(pushed.status, 201);
+
+    assert_eq!(collect(std::time::UNIX_EPOCH), 0);
+    assert_eq!(collect(later), 1);
+    assert!(client.registry.store.is_complete(&Digest::of(&manifest)));
+}

@@ -50,6 +50,26 @@ fn an_invalid_name_in_current_is_reported_as_corruption() {
     assert!(error.reason.contains("damaged"), "{error}");
 }
 
+#[test]
+fn no_generation_is_removed_while_current_is_empty_or_unreadable() {
+    let dir = TempDir::new().unwrap();
+    let current = dir.path().join(CURRENT);
+    let generations = || ["000001", "000002"].map(|name| dir.path().join(name).exists());
+    drop(StateDb::open_current(dir.path(), None).unwrap());
+    fs::create_dir(dir.path().join("000002")).unwrap();
+
+    // Reading the file as text fails if it is not UTF-8.
+    for content in [Vec::new(), vec![0xff_u8]] {
+        fs::write(&current, content).unwrap();
+        assert!(StateDb::open_current(dir.path(), None).is_err());
+        assert_eq!(generations(), [true, true]);
+    }
+
+    fs::write(&current, "000001").unwrap();
+    drop(StateDb::open_current(dir.path(), None).unwrap());
+    assert_eq!(generations(), [true, false]);
+}
+
 /// Creates a state in format 1. The change of key `a` was compacted, so its version exists only in the `objects` column
 /// family.
 fn legacy_state(dir: &Path) -> StateMeta {
@@ -230,6 +250,56 @@ fn a_compaction_range_is_bounded_but_never_splits_a_transaction() {
     check(8, 0, 4, (2, 4, true));
     // History that is not due does not set `more`.
     check(7, 1, 3, (1, 3, false));
+}
+
+/// Writes one change for each time, starting at revision 1.
+fn write_changes_at(db: &StateDb, times_unix_ms: &[i64]) {
+    let mut writes = StagedWrites::default();
+    let mut meta = StateMeta::default();
+    for &time_unix_ms in times_unix_ms {
+        let row = HistoryRow {
+            version: None,
+            previous: Some(meta.revision),
+            cause: crate::command::Cause::default(),
+            time_unix_ms,
+        };
+        meta.revision += 1;
+        writes.stage(Write::PutHistory(crate::records::HistoryChange {
+            key: "key".into(),
+            revision: meta.revision,
+            row,
+        }));
+    }
+
+    db.write(&writes, &meta).unwrap();
+}
+
+#[test]
+fn an_empty_or_damaged_history_is_not_compacted() {
+    let dir = TempDir::new().unwrap();
+    let db = StateDb::open_current(dir.path(), None).unwrap();
+    let due = || db.compaction_range(0, i64::MAX, u64::MAX, 9);
+    assert_eq!(due().unwrap().upto, 0);
+
+    write_changes_at(&db, &[7]);
+    assert_eq!(due().unwrap().upto, 1);
+
+    db.db
+        .put_cf(db.column(StateColumn::Heads), keys::index(1), b"")
+        .unwrap();
+    assert!(due().is_err());
+    assert!(db.compacted_history(0, 1).is_err());
+}
+
+#[test]
+fn a_change_that_is_dated_too_early_does_not_expire_the_changes_before_it() {
+    let dir = TempDir::new().unwrap();
+    let db = StateDb::open_current(dir.path(), None).unwrap();
+    write_changes_at(&db, &[100, 200, 1]);
+
+    for (before_unix_ms, upto) in [(i64::MIN, 0), (50, 0), (150, 1), (i64::MAX, 3)] {
+        assert_eq!(db.compaction_range(0, before_unix_ms, 0, 9).unwrap().upto, upto);
+    }
 }
 
 #[test]

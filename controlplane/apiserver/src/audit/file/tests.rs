@@ -140,3 +140,31 @@ fn the_last_free_space_is_left_to_the_store() {
     let error = log.check_space(&file, more_than_is_free).unwrap_err();
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
 }
+
+#[test]
+fn a_jump_of_the_clock_deletes_rotated_files_only_forwards_and_never_the_current_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = LogFile {
+        age_max: Duration::from_secs(1000),
+        ..log_in(dir.path())
+    };
+    write(&log, 5000..5030, 1);
+
+    log.remove_old_backups(time(0)).unwrap();
+    assert_eq!(find(&log, "").0.len(), 30);
+
+    log.remove_old_backups(time(1_000_000)).unwrap();
+    assert!(log.backups().unwrap().is_empty());
+    assert_eq!(find(&log, "").0.last(), Some(&5029));
+}
+
+#[test]
+fn an_unreadable_directory_is_not_an_empty_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = log_in(dir.path());
+    log.remove_old_backups(time(0)).unwrap();
+
+    // Even root cannot read a link to itself.
+    std::os::unix::fs::symlink(log.directory(), log.directory()).unwrap();
+    log.remove_old_backups(time(0)).unwrap_err();
+}
