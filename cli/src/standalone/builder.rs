@@ -10,6 +10,7 @@ use trierarch_runtime::{Runtime, RuntimeConfig};
 
 use crate::cluster::cgroup;
 use crate::cluster::process::ProcessId;
+use crate::cluster::shared_folders::is_build_dir;
 
 /// A build's private runtime. Dropping it stops its containers and removes everything that it created.
 pub struct BuildRuntime {
@@ -51,12 +52,7 @@ fn abandoned_build_dirs(base: &Path) -> Vec<PathBuf> {
         .flatten()
         .map(|entry| entry.path());
     entries
-        .filter(|path| {
-            path.is_dir()
-                && path
-                    .file_name()
-                    .is_some_and(|name| crate::cluster::shared_folders::is_build(&name.to_string_lossy()))
-        })
+        .filter(|path| is_build_dir(path))
         .filter(|path| !ProcessId::load(&pid_file_path(path)).is_some_and(|process| process.is_alive()))
         .collect()
 }
@@ -106,6 +102,13 @@ impl BuildRuntime {
         let pid = std::process::id();
         let dir = base.join(format!("build-{pid}"));
         std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
+        // The directory may have existed, and is removed after the build.
+        anyhow::ensure!(
+            is_build_dir(&dir),
+            "cannot build in {}, which has other files: move it, or use another --data-dir",
+            dir.display()
+        );
+
         ProcessId::from_pid(pid)
             .context("cannot read /proc")?
             .save(&pid_file_path(&dir))?;
@@ -172,5 +175,17 @@ mod tests {
         std::fs::remove_dir(base.join("other")).expect("kept");
         remove_abandoned(data_dir.path()).expect("removed");
         assert!(!base.exists());
+    }
+
+    #[test]
+    fn a_build_neither_removes_nor_uses_a_users_directory_of_its_name() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let app = data_dir.path().join(format!("builds/build-{}/app", std::process::id()));
+        std::fs::create_dir_all(&app).unwrap();
+
+        remove_abandoned(data_dir.path()).unwrap();
+        let error = BuildRuntime::open(data_dir.path()).err().unwrap();
+        assert!(error.to_string().contains("has other files"), "{error}");
+        assert!(app.exists());
     }
 }
