@@ -18,6 +18,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use trierarch_images::{Digest, Store};
 use trierarch_network::dns::relay::Sockets;
+use trierarch_primitives::stored;
 use trierarch_runtime::spec::MountKind;
 use trierarch_runtime::{ContainerState, ContainerStatus, Runtime, RuntimeConfig};
 
@@ -342,14 +343,9 @@ impl Engine {
             )
         };
         let containers = self.base.join("data");
-        let entries = match std::fs::read_dir(&containers) {
-            Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-            entries => entries.with_context(|| unknown(&containers))?,
-        };
 
         let mut users = Vec::new();
-        for entry in entries {
-            let data = entry.with_context(|| unknown(&containers))?.path();
+        for data in stored::entries(&containers).with_context(|| unknown(&containers))? {
             let record = match Record::load(&data) {
                 Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => continue,
                 record => record.with_context(|| unknown(&data))?,

@@ -113,3 +113,25 @@ fn remove_contents(directory: &Path) -> std::io::Result<()> {
         removed => removed,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kept_volumes_stay_and_a_failed_listing_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        let nodes = dir.path().join("nodes");
+        remove_all_but_volumes(&nodes).unwrap();
+
+        std::os::unix::fs::symlink(&nodes, &nodes).unwrap();
+        remove_all_but_volumes(&nodes).unwrap_err();
+
+        std::fs::remove_file(&nodes).unwrap();
+        for part in ["n1/volumes/a", "n1/pods/a"] {
+            std::fs::create_dir_all(nodes.join(part)).unwrap();
+        }
+        remove_all_but_volumes(&nodes).unwrap();
+        assert!(nodes.join("n1/volumes/a").exists() && !nodes.join("n1/pods").exists());
+    }
+}

@@ -2,7 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
+use trierarch_primitives::stored;
 
 use crate::cluster::sudo_user::SudoUser;
 use crate::cluster::teardown::{RemoveOptions, remove, take_down};
@@ -91,12 +92,9 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 
 /// Fails for a directory with the user's own files, which a wrong `--data-dir` may contain under the name `images`.
 fn ensure_is_image_store(directory: &Path) -> anyhow::Result<()> {
-    let entries = match std::fs::read_dir(directory) {
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.with_context(|| format!("cannot read {}", directory.display()))?,
-    };
-
-    let is_empty = entries.flatten().all(|entry| entry.file_name() == "lost+found");
+    let is_empty = stored::entries(directory)?
+        .iter()
+        .all(|path| path.ends_with("lost+found"));
     // An interrupted removal leaves only some of these.
     let has_store_entry = ["layers/empty", "chains", "ingest", "referrers"]
         .iter()
@@ -145,4 +143,25 @@ fn removal_summary(topology: &Topology, images: bool, kept_volumes: usize) -> St
         false => format!("Images stay in {directory}/images; --images removes them too."),
     };
     format!("Removed: every object{nodes}, keys and logs. {images_note}{volumes}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_foreign_or_unreadable_folder_is_not_an_image_store() {
+        let dir = tempfile::tempdir().unwrap();
+        let images = dir.path().join("images");
+        ensure_is_image_store(&images).unwrap();
+
+        std::os::unix::fs::symlink(&images, &images).unwrap();
+        ensure_is_image_store(&images).unwrap_err();
+
+        std::fs::remove_file(&images).unwrap();
+        for (added, is_accepted) in [("lost+found", true), ("photos", false), ("chains", true)] {
+            std::fs::create_dir_all(images.join(added)).unwrap();
+            assert_eq!(ensure_is_image_store(&images).is_ok(), is_accepted, "{added}");
+        }
+    }
 }

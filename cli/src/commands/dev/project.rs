@@ -405,4 +405,21 @@ mod tests {
             assert!(load_with(file, &["k8s/db.yaml"], &[]).is_ok());
         }
     }
+
+    #[test]
+    fn an_empty_or_unreadable_manifest_is_not_an_empty_application() {
+        let root = tempfile::tempdir().unwrap();
+        let file = root.path().join("db.yaml");
+        std::fs::write(&file, DATABASE).unwrap();
+        let layout = Layout::new(root.path(), std::slice::from_ref(&file), &[]).unwrap();
+        assert_eq!(layout.read_manifests("default").unwrap().len(), 1);
+
+        std::fs::write(&file, "").unwrap();
+        layout.read_manifests("default").unwrap_err();
+
+        std::fs::remove_file(&file).unwrap();
+        std::os::unix::fs::symlink(&file, &file).unwrap();
+        let error = layout.read_manifests("default").unwrap_err();
+        assert!(error.to_string().contains("cannot read"), "{error}");
+    }
 }

@@ -231,3 +231,23 @@ fn the_image_size_leaves_a_reserve() {
     );
     assert_eq!(mebibytes(1279), None);
 }
+
+#[test]
+fn a_failed_read_ends_the_move_into_the_image() {
+    let dir = tempfile::tempdir().unwrap();
+    let disk = Disk::new(dir.path());
+    let original = dir.path().join("nodes");
+    let complete_copy = disk.root.join(".nodes.whole");
+    fs::create_dir_all(&disk.root).unwrap();
+
+    for unreadable in [&original, &complete_copy] {
+        std::os::unix::fs::symlink(unreadable, unreadable).unwrap();
+        let error = disk.migrate("nodes").unwrap_err();
+        assert!(error.to_string().contains("cannot read"), "{error}");
+        fs::remove_file(unreadable).unwrap();
+    }
+
+    fs::create_dir(&original).unwrap();
+    disk.migrate("nodes").unwrap();
+    assert!(!original.exists());
+}
