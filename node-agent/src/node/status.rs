@@ -108,6 +108,11 @@ pub(crate) fn node_health(context: &NodeContext, machine: &Machine, network_read
 
 /// Returns whether the host is below the threshold, or the pods use more than what the options leave allocatable.
 fn is_low_on_memory(reserves: &Reserves, machine: &Machine, capacity: i64, pods_bytes: impl Fn() -> i64) -> bool {
+    // Both values are zero if `/proc/meminfo` could not be read, as when the agent is out of file descriptors.
+    if machine.memory_bytes == 0 && machine.memory_available_bytes == 0 {
+        return false;
+    }
+
     let withheld = reserves.withheld("memory", capacity);
     machine.memory_available_bytes < reserves.memory_threshold(capacity)
         || (withheld > 0 && pods_bytes() > capacity - withheld)
@@ -509,6 +514,21 @@ mod tests {
             let message = format!("the node {}: why", problem.summary());
             let read = Vec::from_iter(trierarch_api::node_problems::reported(&node));
             assert_eq!(read, [(*problem, message.as_str())]);
+        }
+    }
+
+    #[test]
+    fn a_failed_measurement_is_not_pressure() {
+        let reserves = Reserves::default();
+        let exhausted = Machine {
+            memory_bytes: 1 << 30,
+            disk_bytes: 1 << 30,
+            ..Machine::default()
+        };
+
+        for (machine, is_low) in [(Machine::default(), false), (exhausted, true)] {
+            assert_eq!(is_low_on_memory(&reserves, &machine, 1 << 30, || 0), is_low);
+            assert_eq!(is_low_on_disk(&reserves, &machine), is_low);
         }
     }
 }
