@@ -145,15 +145,20 @@ pub(crate) fn context(config: AgentConfig) -> Arc<Context> {
     ))
 }
 
+/// Creates the state of the agent of node `n1`, with the default configuration.
+pub(crate) fn context_in(data_dir: &std::path::Path, client: Client) -> Arc<Context> {
+    let serving = Arc::new(crate::node::bootstrap::ServingIdentity::default());
+    let mut config = AgentConfig::new("n1", Ipv4Addr::LOCALHOST, client, serving, Vec::new());
+    config.data_dir = data_dir.to_owned();
+    context(config)
+}
+
 impl Node {
     async fn start() -> Self {
         let (sender, status_writes) = mpsc::unbounded_channel();
         let client = fake_api(move |request| respond(request, sender.clone())).await;
         let dir = tempfile::tempdir().unwrap();
-        let serving = Arc::new(crate::node::bootstrap::ServingIdentity::default());
-        let mut config = AgentConfig::new("n1", Ipv4Addr::LOCALHOST, client.clone(), serving, Vec::new());
-        config.data_dir = dir.path().to_owned();
-        let context = context(config);
+        let context = context_in(dir.path(), client.clone());
         let pods = Reflector::start(client, "/pods");
         pods.ready().await;
         Self {

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use trierarch_primitives::atomic_file::{self, Durability, Mode};
+use trierarch_primitives::stored;
 
 use crate::pod::log_links;
 use crate::storage::context::StorageContext;
@@ -108,6 +109,15 @@ pub(super) fn read_records(pod_dir: &Path) -> io::Result<BTreeMap<String, MountR
     }
 }
 
+impl MountRecord {
+    fn into_published(self) -> Option<Published> {
+        match self.held {
+            MountState::Csi(published) => Some(published),
+            MountState::Nothing | MountState::Mount => None,
+        }
+    }
+}
+
 impl MountRecords {
     pub(crate) fn for_pod(context: &StorageContext, pod: &Pod) -> Self {
         Self::read(context.pod_dir(pod.metadata.uid.as_deref().unwrap_or_default()))
@@ -138,14 +148,18 @@ impl MountRecords {
 
     /// Fails if [`Self::all`] lacks the records of a pod, so that a volume may be in use without being listed.
     pub(super) fn ensure_all_readable(context: &StorageContext) -> anyhow::Result<()> {
-        let pods = context.pod_dir("");
-        let failed = || format!("cannot read {}", pods.display());
-        match fs::read_dir(&pods) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            entries => entries
-                .with_context(failed)?
-                .try_for_each(|entry| Self::read(entry.with_context(failed)?.path()).ensure_readable()),
+        Self::try_published(context).map(drop)
+    }
+
+    /// Like [`Self::published`], but fails if the records of a pod cannot be read.
+    pub(super) fn try_published(context: &StorageContext) -> anyhow::Result<Vec<Published>> {
+        let mut all = Vec::new();
+        for pod_dir in stored::entries(&context.pod_dir(""))? {
+            let records = Self::read(pod_dir);
+            records.ensure_readable()?;
+            all.extend(records.volumes.into_values().filter_map(MountRecord::into_published));
         }
+        Ok(all)
     }
 
     /// Returns the records of all pods on the node, each with its pod's UID.
@@ -166,13 +180,7 @@ impl MountRecords {
     /// Returns the volumes that CSI drivers may have mounted for any pod on the node.
     pub(super) fn published(context: &StorageContext) -> Vec<Published> {
         Self::all(context)
-            .filter_map(|(_, record)| {
-                if let MountState::Csi(published) = record.held {
-                    Some(published)
-                } else {
-                    None
-                }
-            })
+            .filter_map(|(_, record)| record.into_published())
             .collect()
     }
 

@@ -144,12 +144,16 @@ pub(in crate::storage) async fn unpublish(
     if !is_only_staged {
         undo(context, source, "Unpublish", target).await?;
     }
-    if !staging.is_empty()
-        && MountRecords::published(context)
-            .iter()
+
+    // Unreadable records are an error only if no readable one shows another user.
+    let is_last_user = |all: &[Published]| {
+        all.iter()
             .all(|other| other.staging != *staging || other.target == *target)
+    };
+    if !staging.is_empty()
+        && is_last_user(&MountRecords::published(context))
+        && is_last_user(&MountRecords::try_published(context)?)
     {
-        MountRecords::ensure_all_readable(context)?;
         undo(context, source, "Unstage", staging).await?;
         remove_staging(context, staging);
     }
@@ -188,8 +192,11 @@ fn remove_staging(context: &StorageContext, staging: &str) {
 /// Updates the node's `status.volumesInUse`. The leader does not detach a volume that is listed there.
 pub(in crate::storage) async fn report_volumes_in_use(context: &StorageContext) -> anyhow::Result<()> {
     let (mut reported, name) = (context.plugins.reported_in_use.lock().await, &context.config.node_name);
+    let published = MountRecords::try_published(context);
+    let is_incomplete = published.is_err();
     let mut used = BTreeSet::from_iter(
-        MountRecords::published(context)
+        published
+            .unwrap_or_else(|_unreadable| MountRecords::published(context))
             .iter()
             .filter(|volume| !volume.claim.is_empty())
             .map(|volume| unique_name(&volume.source)),
@@ -201,7 +208,7 @@ pub(in crate::storage) async fn report_volumes_in_use(context: &StorageContext) 
         .and_then(|node| node.status.as_ref()?.volumes_in_use.clone())
         .unwrap_or_default();
     // A pod whose records cannot be read may still have any of the reported volumes mounted.
-    if stored.iter().any(|volume| !used.contains(volume)) && MountRecords::ensure_all_readable(context).is_err() {
+    if is_incomplete {
         used.extend(stored.iter().cloned());
     }
 
@@ -218,4 +225,84 @@ pub(in crate::storage) async fn report_volumes_in_use(context: &StorageContext) 
     }
     *reported = Some(used);
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+    use crate::kubelet::tests::{context_in, fake_api};
+
+    fn staged(target: &str) -> Published {
+        Published {
+            source: json!({"driver": "d", "volumeHandle": "h"}),
+            target: target.to_owned(),
+            staging: format!("{KUBELET}/plugins/d/globalmount"),
+            claim: "/claim".to_owned(),
+            is_only_staged: true,
+        }
+    }
+
+    fn write_record(context: &StorageContext, held: &Value) {
+        let pod_dir = context.pod_dir("other");
+        let records = json!({"data": {"path": "/other", "held": held, "is_local": false}});
+        fs::create_dir_all(&pod_dir).unwrap();
+        fs::write(pod_dir.join("mounts.json"), records.to_string()).unwrap();
+    }
+
+    #[test]
+    fn a_volume_is_released_for_detaching_only_if_all_records_are_readable() {
+        actix::System::new().block_on(async {
+            let client = fake_api(|request| async move {
+                if request.uri().to_string().contains("watch=") {
+                    return std::future::pending().await;
+                }
+                let node = json!({"metadata": {"name": "n1"}, "status": {"volumesInUse": ["stored"]}});
+                json!({"metadata": {"resourceVersion": "1"}, "items": [node]})
+            })
+            .await;
+            let dir = tempfile::tempdir().unwrap();
+            let context = context_in(dir.path(), client);
+            context.nodes.ready().await;
+            let report = async || {
+                Box::pin(report_volumes_in_use(&context.storage)).await.unwrap();
+                context.storage.plugins.reported_in_use.lock().await.clone().unwrap()
+            };
+            assert!(report().await.is_empty());
+
+            let pods = dir.path().join("pods");
+            std::os::unix::fs::symlink(&pods, &pods).unwrap();
+            assert_eq!(report().await, ["stored"]);
+
+            fs::remove_file(&pods).unwrap();
+            write_record(&context.storage, &json!("OfALaterRelease"));
+            assert_eq!(report().await, ["stored"]);
+
+            // The Node of a restored store lacks a volume that was mounted after the backup.
+            write_record(&context.storage, &json!({"Csi": staged("/other")}));
+            assert_eq!(report().await, ["kubernetes.io/csi/d^h"]);
+        });
+    }
+
+    #[test]
+    fn a_volume_is_not_unstaged_while_another_pod_may_use_it() {
+        actix::System::new().block_on(async {
+            let dir = tempfile::tempdir().unwrap();
+            let context = context_in(dir.path(), fake_api(|_| std::future::pending()).await);
+            let own = staged("/own");
+
+            // No driver runs, so an attempt to unstage the volume shows as an error.
+            for (held, expected) in [
+                (json!({"Csi": staged("/other")}), "Ok"),
+                (json!("OfALaterRelease"), "cannot read"),
+                (json!("Nothing"), "registered CSI drivers"),
+            ] {
+                write_record(&context.storage, &held);
+                let outcome = Box::pin(unpublish(&context.storage, &own, &mut || Ok(()))).await;
+                let text = outcome.map_or_else(|error| error.to_string(), |()| "Ok".to_owned());
+                assert!(text.contains(expected), "{text}");
+            }
+        });
+    }
 }
