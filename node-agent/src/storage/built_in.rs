@@ -413,6 +413,7 @@ fn measure(context: &StorageContext, local_volumes: &[(Arc<Value>, PathBuf)]) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::kubelet::tests::{context_in, fake_api};
 
     #[test]
     fn a_missing_directory_is_created_only_if_it_has_never_been_used() {
@@ -451,5 +452,55 @@ mod tests {
         };
         assert!(stays("Restoring", root.path()));
         assert!(!stays("Created", root.path()) && !stays("Restoring", &root.path().join("missing")));
+    }
+
+    fn released(handle: &str, policy: &str) -> Value {
+        let driver = trierarch_api::volumes::BUILT_IN;
+        let source = json!({"driver": driver, "volumeHandle": handle, "volumeAttributes": {"node": "n1"}});
+        let spec = json!({"csi": source, "claimRef": {"uid": "c"}, "persistentVolumeReclaimPolicy": policy});
+        json!({"metadata": {"name": "v", "uid": "u"}, "spec": spec, "status": {"phase": "Released"}})
+    }
+
+    #[test]
+    fn a_directory_is_removed_only_if_the_server_confirms_the_cached_volume() {
+        let cached = released("a", "Delete");
+        let mut bound_again = cached.clone();
+        bound_again["status"]["phase"] = "Bound".into();
+
+        for (response, stays) in [
+            (json!({}), true),
+            (json!({"kind": "Status", "code": 500}), true),
+            (released("a", "Retain"), true),
+            (released("a", "Recycle"), true),
+            // A restored store may lack the volume, or have an earlier state of it.
+            (json!({"kind": "Status", "code": 404}), true),
+            (released("before-a-move", "Delete"), true),
+            (bound_again, true),
+            (cached.clone(), false),
+        ] {
+            actix::System::new().block_on(async {
+                let body = response.clone();
+                let client = fake_api(move |_request| std::future::ready(body.clone())).await;
+                let root = tempfile::tempdir().unwrap();
+                let context = context_in(root.path(), client);
+                let path = directory(&context.storage, &cached).unwrap();
+                fs::create_dir_all(path.join("rows")).unwrap();
+
+                let outcome = Box::pin(remove(&context.storage, &cached, path.clone(), &[])).await;
+                assert_eq!(path.join("rows").exists(), stays, "{response}: {outcome:?}");
+            });
+        }
+    }
+
+    #[test]
+    fn an_empty_handle_does_not_name_the_directory_of_all_volumes() {
+        actix::System::new().block_on(async {
+            let root = tempfile::tempdir().unwrap();
+            let context = context_in(root.path(), fake_api(|_| std::future::pending()).await);
+
+            for handle in ["", ".", "..", "a/.."] {
+                directory(&context.storage, &released(handle, "Delete")).unwrap_err();
+            }
+        });
     }
 }

@@ -102,4 +102,39 @@ mod tests {
         store.serve_cluster("one").unwrap();
         assert!(removed(&store, FULL, HOUR).is_empty() && store.find("a:1").unwrap().is_some());
     }
+
+    #[test]
+    fn neither_a_clock_jump_nor_a_disk_without_a_size_removes_an_image() {
+        let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
+        let no_size = DiskUse {
+            capacity_bytes: 0,
+            available_bytes: 0,
+        };
+        assert!(removed(&store, no_size, HOUR).is_empty());
+        assert!(removed(&store, EMPTY, 100_000 * HOUR).is_empty());
+
+        let in_the_past = store.reclaim_space(FULL, &Policy::default(), SystemTime::UNIX_EPOCH);
+        assert!(in_the_past.unwrap().is_empty());
+
+        assert!(!removed(&store, FULL, HOUR).is_empty());
+        assert!(removed(&store, FULL, HOUR).is_empty(), "the store is empty");
+    }
+
+    #[test]
+    fn no_image_is_removed_while_a_pin_cannot_be_read() {
+        let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
+        let pin = store.path("pins/n1/c1");
+        std::fs::create_dir_all(store.path("pins/n1")).unwrap();
+        std::os::unix::fs::symlink(&pin, &pin).unwrap();
+
+        store
+            .reclaim_space(FULL, &Policy::default(), clock::now() + HOUR)
+            .unwrap_err();
+        // `image prune` and `rmi` make these calls.
+        store.remove_unused("a:1").unwrap_err();
+        store.remove("a:1").unwrap_err();
+
+        std::fs::remove_file(&pin).unwrap();
+        assert!(!removed(&store, FULL, HOUR).is_empty());
+    }
 }

@@ -240,4 +240,9 @@ mod tests {
         );
         check([None, None], [500, 500], None);
     }
+
+    #[test]
+    fn a_shortage_without_pods_evicts_nothing() {
+        assert!(to_evict(&[], Some(Shortage::Memory)).is_empty());
+    }
 }

@@ -74,3 +74,21 @@ fn entry_names(directory: &Path) -> impl Iterator<Item = String> + use<> {
         .flatten()
         .filter_map(|entry| entry.file_name().into_string().ok())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pod_whose_files_cannot_be_read_keeps_its_identity() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(read(dir.path()).is_empty());
+
+        for path in ["pods/u/record.json", "pods/u/pod.json", "logs/n_p_u"] {
+            std::fs::create_dir_all(dir.path().join(path)).unwrap();
+        }
+        let found = read(dir.path());
+        assert_eq!(found["u"].pod.metadata.name.as_deref(), Some("p"));
+        assert!(found["u"].record.is_none());
+    }
+}

@@ -142,4 +142,19 @@ mod tests {
         );
         assert!(unrecorded_runs(&all, "other", &record).is_empty());
     }
+
+    #[test]
+    fn an_unreadable_sandbox_is_not_taken_for_a_leftover() {
+        let dir = tempfile::tempdir().unwrap();
+        let record = dir.path().join("s/sandbox.json");
+        fs::create_dir_all(&record).unwrap();
+
+        // The sweep needs the runtime's list of containers.
+        let runtime = trierarch_runtime::Runtime::new(trierarch_runtime::RuntimeConfig {
+            root_dir: dir.path().to_owned(),
+            cgroup_parent: "unused".into(),
+            sys: trierarch_runtime::sys::linux(),
+        });
+        assert!(runtime.is_err() && record.exists());
+    }
 }

@@ -147,3 +147,51 @@ fn without_masters_static_pods_are_handled_and_other_pods_are_left_alone() {
         assert!(dir.path().join("pods/ordinary").exists());
     });
 }
+
+#[test]
+fn a_failed_read_keeps_a_pod_and_an_empty_directory_removes_it() {
+    use crate::kubelet::tests::{context_in, fake_api};
+
+    actix::System::new().block_on(async {
+        let dir = tempfile::tempdir().unwrap();
+        let context = context_in(dir.path(), fake_api(|_| std::future::pending()).await);
+        let folder = dir.path().join("static");
+        let file = folder.join("web.yaml");
+        let reload = async || {
+            let problems = load(&context, &mut Directory::new(folder.clone()), &BTreeSet::new()).await;
+            (uids(&context.static_pods.borrow()), problems.len())
+        };
+
+        fs::create_dir(&folder).unwrap();
+        fs::write(&file, WEB).unwrap();
+        let uid = reload().await.0;
+        assert!(!uid.is_empty());
+
+        let aside = dir.path().join("aside");
+        for path in [&file, &folder] {
+            fs::rename(path, &aside).unwrap();
+            std::os::unix::fs::symlink(path, path).unwrap();
+            assert_eq!(reload().await, (uid.clone(), 1));
+
+            fs::remove_file(path).unwrap();
+            fs::rename(&aside, path).unwrap();
+        }
+
+        fs::remove_file(&file).unwrap();
+        assert_eq!(reload().await, (String::new(), 0));
+    });
+}
+
+#[test]
+fn a_mirror_pod_from_a_restored_store_does_not_replace_the_static_pod() {
+    let pods = planned(&Reflected::new(), &[("a", WEB)], "current").pods;
+    let annotations = json!({crate::pod::origin::MIRROR: "earlier"});
+    let metadata = json!({"namespace": "default", "name": "web-n1", "uid": "api", "annotations": annotations});
+    let restored = listed(&json!({"metadata": metadata}));
+    assert_eq!(uids(&plan::merge(&restored, &pods)), "current");
+
+    let Some((_, Write::Delete(options))) = writes(&pods, &restored, Some("n")).pop() else {
+        panic!("the outdated mirror pod is not deleted");
+    };
+    assert_eq!(options["preconditions"]["uid"], "api");
+}
