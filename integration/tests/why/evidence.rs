@@ -43,7 +43,11 @@ pub(crate) fn get_pods_shows_pull_progress(case: &Case<'_>) -> Result<()> {
         status == Some(3) && report["findings"] == json!([]),
         "{status:?}: {report}"
     );
-    ensure!(case.get(pods[0])? == before, "the pod was written without any progress");
+    let after = case.get(pods[0])?;
+    ensure!(
+        after == before,
+        "the pod was written without any progress:\n{before}\n{after}"
+    );
     registry.resume();
     pods.iter().try_for_each(|name| case.running(name))?;
     contains(&columns()?, &"Running 0\n".repeat(2))

@@ -8,7 +8,7 @@ use trierarch_images::{Digest, Event};
 /// Progress is rounded down to this step, which limits the number of status writes for a pull of any length.
 const STEP_PERCENT: u8 = 5;
 
-/// How much of an image has been downloaded.
+/// How much of an image has been downloaded. It does not decrease when the pull starts again with the missing blobs.
 #[derive(Default)]
 pub(super) struct Download {
     total_bytes: u64,
@@ -18,12 +18,10 @@ pub(super) struct Download {
 impl Download {
     pub(super) fn observe(&mut self, event: Event) {
         match event {
-            Event::Started { bytes_total, .. } => {
-                self.total_bytes = bytes_total;
-                self.done_bytes.clear();
-            }
+            Event::Started { bytes_total, .. } => self.total_bytes = self.total_bytes.max(bytes_total),
             Event::Blob { digest, bytes_done, .. } => {
-                self.done_bytes.insert(digest, bytes_done);
+                let done = self.done_bytes.entry(digest).or_default();
+                *done = bytes_done.max(*done);
             }
             _ => {}
         }
@@ -69,5 +67,33 @@ mod tests {
                 Some(format!("Pulling image: {percent}% of 100 MiB"))
             );
         }
+    }
+
+    #[test]
+    fn a_pull_that_starts_again_keeps_its_progress() {
+        let started = |mib: u64| Event::Started {
+            layers: 2,
+            bytes_total: mib << 20,
+        };
+        let blob = |name: &str, mib: u64| Event::Blob {
+            digest: Digest::of(name.as_bytes()),
+            bytes_done: mib << 20,
+            bytes_total: 50 << 20,
+        };
+        let mut download = Download::default();
+
+        let events = [
+            started(100),
+            blob("a", 50),
+            blob("b", 20),
+            started(50),
+            blob("b", 1),
+            blob("b", 50),
+        ];
+        let shown = events.map(|event| {
+            download.observe(event);
+            pull_progress::percent(&download.message().unwrap()).unwrap()
+        });
+        assert_eq!(shown, [0, 50, 70, 70, 70, 100]);
     }
 }

@@ -186,10 +186,11 @@ impl ImageManager {
             format!("Pulling image {name:?}"),
         );
         let started = clock::instant_now();
+        let progress = pull_lock.track_progress();
         let (pulled, options) = loop {
             let options = self.pull_options(secrets).await;
             let master = self.token.client().current_server();
-            let pull = trierarch_images::pull(&self.store, &reference, &options, pull_lock.track_progress());
+            let pull = trierarch_images::pull(&self.store, &reference, &options, progress.clone());
             tokio::select! {
                 pulled = pull => break (pulled, options.clone()),
                 // The pull may be waiting for a master that has failed. It resumes with the layers that it has.
@@ -197,6 +198,7 @@ impl ImageManager {
             }
         };
         crate::metrics::runtime::finished("pull_image", pulled.is_ok(), started.elapsed());
+        drop(progress);
         drop(guard);
         drop(pull_lock);
         // Remove the locks that no other pull is waiting for.
