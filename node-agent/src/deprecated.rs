@@ -46,7 +46,15 @@ pub(crate) mod streaming_spdy_session {
 
 pub(crate) mod streaming_websocket {
     #[deprecated = "renamed to `serve_session`"]
-    pub use crate::streaming::websocket::serve_session as carry;
+    pub use self::serve_session as carry;
+    use crate::streaming::channels::Dialect;
+    use crate::streaming::remote::SessionChannels;
+    use crate::streaming::websocket::{self, Socket};
+
+    /// Serves an exec or attach session without unsolicited pongs.
+    pub async fn serve_session(socket: Socket, session: SessionChannels, dialect: Dialect) {
+        websocket::serve(socket, session, dialect, false).await;
+    }
 }
 
 impl crate::node::bootstrap::Identity {

@@ -28,6 +28,9 @@ const QUEUE_CAPACITY: usize = 8;
 pub const CHUNK: usize = 32 * 1024;
 /// When one side of a session has closed, its last data has this long to reach the other side.
 pub(super) const LINGER: Duration = Duration::from_secs(2);
+/// After [`LINGER`], a stream ends once this much has been read since the process exited. A pipe holds at most 1 MiB by
+/// default (pipe(7)), so further output comes from a background process.
+const LATE_BYTES_MAX: usize = 4 << 20;
 /// How long a finished session waits for a silent client to close the connection. The output may still be in socket
 /// buffers, and the kernel discards it if the client sends anything, such as a ping, to a socket that is closed.
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
@@ -282,7 +285,8 @@ fn open<T>(fd: Option<OwnedFd>, register: fn(OwnedFd) -> io::Result<T>) -> Optio
 /// Copies both streams to the client until they end.
 ///
 /// A background process may keep a stream open, so once `ending` is cancelled, further output is awaited for [`LINGER`]
-/// in total. The time that the client takes does not count, so a slow client gets as much as a fast one.
+/// in total. The time that the client takes does not count, so a slow client gets all that the process wrote.
+/// [`LATE_BYTES_MAX`] ends a stream that never pauses.
 async fn read_all(
     stdout: Option<OwnedFd>,
     stderr: Option<OwnedFd>,
@@ -299,14 +303,20 @@ async fn read(channel: u8, fd: Option<OwnedFd>, outputs: &mpsc::Sender<Out>, end
     let Some(stream) = open(fd, Reader::new) else { return };
     let mut buffer = vec![0; CHUNK];
     let mut wait_left = LINGER;
+    let mut ended_at = None;
+    let mut late_bytes = 0;
     loop {
         let read = tokio::select! {
             biased;
             () = ending.cancelled() => {
                 let began = tokio::time::Instant::now();
+                if began - *ended_at.get_or_insert(began) >= LINGER && late_bytes >= LATE_BYTES_MAX {
+                    return;
+                }
+
                 let read = tokio::time::timeout(wait_left, stream.read(&mut buffer)).await;
                 wait_left = wait_left.saturating_sub(began.elapsed());
-                read.unwrap_or(Ok(0))
+                read.unwrap_or(Ok(0)).inspect(|count| late_bytes += count)
             }
             read = stream.read(&mut buffer) => read,
         };
@@ -418,5 +428,30 @@ mod tests {
             received
         };
         assert_eq!(tokio::join!(session, client).1, written + 3);
+    }
+
+    #[tokio::test]
+    async fn a_background_process_that_never_pauses_does_not_keep_the_session_open() {
+        let (read_end, mut write_end) = io::pipe().unwrap();
+        let background = std::thread::spawn(move || io::copy(&mut io::repeat(7), &mut write_end));
+        let (outputs, mut output) = mpsc::channel(1);
+        let exited = CancellationToken::new();
+        exited.cancel();
+
+        let session = async move { read_all(Some(read_end.into()), None, &outputs, &exited).await };
+        let slow_client = async {
+            let mut pace = tokio::time::interval(LINGER / 100);
+            let mut received = 0;
+            while let Some(Out::Data(_, data)) = output.recv().await {
+                received += data.len();
+                assert!(received < 2 * LATE_BYTES_MAX);
+                pace.tick().await;
+            }
+        };
+        tokio::join!(session, slow_client);
+        assert_eq!(
+            background.join().unwrap().unwrap_err().kind(),
+            io::ErrorKind::BrokenPipe
+        );
     }
 }

@@ -588,7 +588,7 @@ impl Server {
                                 tokio::time::sleep(delay).await;
                             }
                             let socket = websocket::accept(upgraded).await;
-                            websocket::serve_session_with(socket, session, dialect, needs_pongs).await
+                            websocket::serve(socket, session, dialect, needs_pongs).await
                         }
                         Err(error) => tracing::debug!(%error, "Could not upgrade a connection"),
                     }

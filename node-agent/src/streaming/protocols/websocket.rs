@@ -81,12 +81,8 @@ pub(crate) fn needs_pongs(headers: &http::HeaderMap) -> bool {
 }
 
 /// Serves an exec or attach session until the process exits or the client disconnects.
-pub async fn serve_session(socket: Socket, session: SessionChannels, dialect: Dialect) {
-    serve_session_with(socket, session, dialect, false).await;
-}
-
-/// Like [`serve_session`]. [`needs_pongs`] explains the last argument.
-pub(crate) async fn serve_session_with(
+/// [`needs_pongs`] explains the last argument.
+pub(crate) async fn serve(
     socket: WebSocketStream<impl AsyncRead + AsyncWrite + Unpin>,
     session: SessionChannels,
     dialect: Dialect,
@@ -326,12 +322,7 @@ mod tests {
             outputs.send(Out::Status(channels::exit_status(0))).await.unwrap();
 
             let dialect = Dialect::choose_for("v5.channel.k8s.io", false).unwrap();
-            let mut session = Box::pin(serve_session_with(
-                server,
-                SessionChannels { input, output },
-                dialect,
-                needs_pongs,
-            ));
+            let mut session = Box::pin(serve(server, SessionChannels { input, output }, dialect, needs_pongs));
             assert!((&mut session).now_or_never().is_none() && outputs.is_closed());
             client.send(Message::Ping(Default::default())).await.unwrap();
 
