@@ -7,7 +7,7 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::anyhow;
+use anyhow::{Context as _, anyhow};
 use serde_json::Value;
 use trierarch_api::Reason;
 use trierarch_api::json::items;
@@ -18,6 +18,7 @@ use crate::errors;
 use crate::mutate::{self, DryRun};
 use crate::select::FetchedObject;
 use crate::session::Session;
+use crate::waiting::DELETION_TIMEOUT;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -72,13 +73,18 @@ impl Recreation<'_> {
         }
 
         // A watch would need more permissions. After a failed read, the creation shows whether the object is gone.
-        while session
-            .get(&self.target.path())
+        let gone = async {
+            while session
+                .get(&self.target.path())
+                .await
+                .is_ok_and(|found| found["metadata"]["uid"].as_str() == uid)
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        tokio::time::timeout(DELETION_TIMEOUT, gone)
             .await
-            .is_ok_and(|found| found["metadata"]["uid"].as_str() == uid)
-        {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
+            .with_context(|| format!("{} is still being deleted: check its finalizers", self.target.title()))?;
 
         let query = mutate::query(DryRun::No, self.field_manager, self.validation);
         match mutate::create(session, &self.target.collection_path(), &query, self.new).await {

@@ -13,6 +13,8 @@ use super::errors::{self, Plain};
 use super::select::FetchedObject;
 use super::session::Session;
 
+/// How long a deletion is awaited if `--timeout` is not set: one week.
+pub(crate) const DELETION_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The delay before a watch is restarted after it has ended or has sent an error event.
 const RESTART_DELAY: Duration = Duration::from_millis(200);
 

@@ -69,7 +69,6 @@ async fn rules(session: &Session, args: &RuleArgs) -> anyhow::Result<Vec<Value>>
             (group.to_owned(), "*".to_owned())
         } else {
             let found = discovery.resource(name)?;
-            check_verbs(&args.verb, &found)?;
             (found.group.clone(), found.plural.clone())
         };
         if let Some(sub) = sub.filter(|sub| !sub.is_empty()) {
@@ -81,6 +80,8 @@ async fn rules(session: &Session, args: &RuleArgs) -> anyhow::Result<Vec<Value>>
             None => groups.push((group, vec![resource])),
         }
     }
+    check_verbs(&args.verb, &groups)?;
+
     let verbs = distinct(&args.verb);
     groups.sort();
     Ok(groups
@@ -107,20 +108,28 @@ fn distinct(words: &[String]) -> Vec<&String> {
     found
 }
 
-/// Refuses a verb that has a meaning only for other resources.
-fn check_verbs(verbs: &[String], resource: &crate::Resource) -> anyhow::Result<()> {
+/// Refuses a special verb that would grant nothing on any of the resources, which are listed by API group.
+fn check_verbs(verbs: &[String], groups: &[(String, Vec<String>)]) -> anyhow::Result<()> {
     for verb in verbs {
-        let plurals: &[&str] = match verb.as_str() {
-            "use" => &["podsecuritypolicies"],
-            "bind" | "escalate" => &["roles", "clusterroles"],
-            "impersonate" => &["serviceaccounts"],
-            _ => continue,
+        // An extension may check any verb. Its group has a dot, as does the group of roles.
+        let may_apply = |(group, resources): &(String, Vec<String>)| {
+            let is_usual = |resource: &str| {
+                matches!(
+                    (verb.as_str(), resource),
+                    ("impersonate", "serviceaccounts") | ("use", "podsecuritypolicies")
+                )
+            };
+            group.contains('.')
+                || resources.iter().all(|resource| resource.starts_with('*'))
+                || resources.iter().any(|resource| is_usual(resource))
         };
-        if !plurals.contains(&resource.plural.as_str()) {
+        if matches!(verb.as_str(), "use" | "bind" | "escalate" | "impersonate")
+            && !groups.iter().any(may_apply)
+            && let Some((group, resources)) = groups.first()
+        {
             bail!(
-                "can not perform '{verb}' on '{}' in group '{}'",
-                resource.plural,
-                resource.group
+                "can not perform '{verb}' on '{}' in group '{group}'",
+                resources.join(",")
             );
         }
     }
@@ -361,5 +370,23 @@ pub async fn token(session: &Session, args: &TokenArgs) -> anyhow::Result<()> {
             }
             emit(&format!("{token}\n"))
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_special_verb_is_refused_only_if_it_grants_nothing() {
+        let accepts = |verb: &str, group: &str, resource: &str| {
+            let groups = [("", "pods"), (group, resource)].map(|(group, name)| (group.into(), vec![name.into()]));
+            check_verbs(&[verb.into()], &groups).is_ok()
+        };
+
+        assert!(accepts("use", "example.com", "profiles"));
+        assert!(accepts("bind", "rbac.authorization.k8s.io", "roles"));
+        assert!(accepts("impersonate", "", "serviceaccounts"));
+        assert!(!accepts("use", "apps", "deployments"));
     }
 }

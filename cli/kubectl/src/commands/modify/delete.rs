@@ -15,10 +15,7 @@ use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs};
 use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, ObjectSelection, Selector, Targets};
 use crate::session::Session;
-use crate::waiting;
-
-/// The timeout if `--timeout` is not set: one week.
-const DEFAULT_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+use crate::waiting::{self, DELETION_TIMEOUT};
 
 /// Arguments of `delete`.
 #[derive(clap::Args, Debug)]
@@ -128,7 +125,7 @@ pub async fn run(session: &Session, mut args: Args) -> anyhow::Result<()> {
     }
     let policy = args.validate()?;
     let timeout = match duration::parse(&args.timeout)? {
-        Duration::ZERO => DEFAULT_TIMEOUT,
+        Duration::ZERO => DELETION_TIMEOUT,
         limit => limit,
     };
     let filter = ListFilter {
@@ -277,7 +274,7 @@ pub async fn delete_and_wait(session: &Session, target: &FetchedObject) -> anyho
         ..Deletion::default()
     };
     let response = session.json(deletion.request(target)).await?;
-    waiting::until_gone(session, target, uid_of(&response).as_deref(), DEFAULT_TIMEOUT).await
+    waiting::until_gone(session, target, uid_of(&response).as_deref(), DELETION_TIMEOUT).await
 }
 
 #[cfg(test)]

@@ -183,9 +183,7 @@ fn split_arguments(words: &[String], is_set_image: bool) -> anyhow::Result<(&[St
                 );
             }
         } else if !is_variable_name(name) {
-            bail!(
-                "{name:?} is not a valid key name: use letters, digits, '_', '-' and '.', and do not start with a digit"
-            );
+            bail!("{name:?} is not a valid key name: it is empty or has a space, so check the quotes");
         } else if changes.contains(&format!("{name}-")) {
             bail!("can not both modify and remove the same environment variable in the same command");
         }
@@ -193,9 +191,10 @@ fn split_arguments(words: &[String], is_set_image: bool) -> anyhow::Result<(&[St
     Ok((objects, changes))
 }
 
-/// Returns whether kubectl accepts the name of an environment variable. It is stricter than the server.
+/// Returns false for the name of an environment variable that results from a script's mistake, such as several
+/// arguments in one pair of quotes. The server checks all other names.
 pub(super) fn is_variable_name(name: &str) -> bool {
-    name.starts_with(|letter: char| !letter.is_ascii_digit()) && trierarch_api::names::config_key(name).is_empty()
+    !name.is_empty() && !name.contains(' ')
 }
 
 /// Returns whether `--containers` selects a container.
@@ -329,5 +328,11 @@ mod tests {
             (&containers[0]["env"], containers[1].get("env")),
             (&json!([{"name": "Y", "value": "2"}]), None)
         );
+    }
+
+    #[test]
+    fn only_empty_names_and_names_with_spaces_are_refused() {
+        assert!(["Logging:Level", "2FA", "hosts[0]"].into_iter().all(is_variable_name));
+        assert!(!["", "deploy/web A"].into_iter().any(is_variable_name));
     }
 }
