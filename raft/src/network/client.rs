@@ -47,7 +47,7 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(2);
 const COMMIT_TIMEOUT: Duration = Duration::from_millis(1);
 /// The number of pending responses at which a follower gets no more leadership checks. It may hang for a long time
 /// while clients keep reading.
-const PENDING_RESPONSES_MAX: usize = 256;
+pub(super) const PENDING_RESPONSES_MAX: usize = 256;
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
 /// The minimum delay before reconnecting to an unreachable peer.
 const RECONNECT_PAUSE: Duration = Duration::from_millis(50);

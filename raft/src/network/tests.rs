@@ -1,9 +1,11 @@
 //! Tests the rejection of invalid peers, and mutual TLS.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use openraft::errors::RPCError;
 use openraft::network::{RPCOption, RaftNetworkFactory as _, RaftNetworkV2 as _};
 use openraft::raft::AppendEntriesRequest;
@@ -15,7 +17,7 @@ use tempfile::TempDir;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 
-use super::client::ClientFactory;
+use super::client::{ClientFactory, PENDING_RESPONSES_MAX};
 use super::frame;
 use super::known_peers::Handshake;
 use super::link::Link;
@@ -252,6 +254,77 @@ async fn reconnects_back_off_when_a_peer_closes_connections_immediately() {
     let called = called.load(Ordering::Relaxed);
     assert!((1..100).contains(&called), "{called} connection attempts");
     counting.abort();
+    store.close().await;
+}
+
+/// Accepts a connection as a peer that completes the handshake and then never responds.
+async fn accept_silently(listener: &TcpListener) -> TcpStream {
+    let (mut stream, _) = listener.accept().await.unwrap();
+    frame::read_handshake::<Hello>(&mut stream).await.unwrap();
+    let welcome = HelloReply::Welcome(hello("ours", 1).introduction);
+    stream.write_all(&frame::encode(0, &welcome)).await.unwrap();
+    stream
+}
+
+/// Repeats `send` until it has used a connection to a silent peer and has closed that connection.
+async fn until_connection_is_replaced(listener: &TcpListener, mut send: impl AsyncFnMut()) {
+    let closed_after_use = async {
+        let mut requests = Vec::new();
+        // On a busy machine, a handshake may time out before any request is sent.
+        while requests.is_empty() {
+            let _may_be_reset = accept_silently(listener).await.read_to_end(&mut requests).await;
+        }
+    };
+    let sending = async {
+        let mut pace = tokio::time::interval(Duration::from_millis(500));
+        for _ in 0..60 {
+            pace.tick().await;
+            send().await;
+        }
+    };
+
+    tokio::select! {
+        () = closed_after_use => {}
+        () = sending => panic!("the connection is still in use"),
+    }
+}
+
+#[tokio::test]
+async fn connections_on_which_a_peer_does_not_respond_are_replaced() {
+    let dir = TempDir::new().unwrap();
+    let store = store(&dir, 1, None).await;
+    let core = store.core();
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let node = MemberInfo {
+        peer_address: listener.local_addr().unwrap().to_string(),
+        ..MemberInfo::default()
+    };
+
+    let membership = openraft::Membership::new(vec![[2].into()], BTreeMap::from([(2, node.clone())])).unwrap();
+    let mut metrics = core.metrics();
+    metrics.membership_config = Arc::new(openraft::StoredMembership::new(None, membership));
+    until_connection_is_replaced(&listener, async || {
+        assert!(core.query_voters(&metrics, &Request::ReadIndex).await.is_empty());
+    })
+    .await;
+
+    let peers = Arc::clone(&core.peers);
+    let mut client = ClientFactory { peers }.new_heartbeat_client(2, &node).await;
+    until_connection_is_replaced(&listener, async || {
+        if let Some(link) = core.peers.heartbeat_link(2) {
+            (0..PENDING_RESPONSES_MAX).for_each(|_| drop(link.start(&Request::ReadIndex)));
+        }
+        let heartbeat = AppendEntriesRequest {
+            vote: Vote::new_committed(1, 1),
+            prev_log_id: None,
+            entries: Vec::new(),
+            leader_commit: None,
+        };
+        let interval = RPCOption::new(Duration::from_millis(500));
+        let responses = client.stream_append(futures::stream::iter([heartbeat]), interval).await;
+        responses.unwrap().next().await.unwrap().unwrap_err();
+    })
+    .await;
     store.close().await;
 }
 

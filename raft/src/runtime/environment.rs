@@ -9,8 +9,10 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::future::BoxFuture;
+use rustix::net::sockopt;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
@@ -23,6 +25,10 @@ use crate::experiment::faults::Faults;
 use crate::runtime::clock;
 use crate::state::hub::Event;
 use crate::state::view::View;
+
+/// The idle time after which the kernel probes an accepted connection. A peer may have closed it during a partition,
+/// which the accepting side would never notice, because it only responds.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 use crate::types::Committed;
 
 /// Any byte stream.
@@ -298,6 +304,8 @@ impl Listener {
             Self::Tcp(listener) => {
                 let (tcp, _) = listener.accept().await?;
                 tcp.set_nodelay(true)?;
+                sockopt::set_socket_keepalive(&tcp, true)?;
+                sockopt::set_tcp_keepidle(&tcp, KEEPALIVE_IDLE)?;
                 Ok(Box::new(tcp))
             }
             Self::Simulated { connections, .. } => match connections.recv().await {
