@@ -354,8 +354,12 @@ fn master_controllers(
 ) -> anyhow::Result<Vec<Arc<dyn Controller>>> {
     let mut controllers: Vec<Arc<dyn Controller>> = Vec::new();
     let shared = parts.clone();
+    let reserved = move || {
+        masters::ensure_readable(&shared.store)?;
+        Ok(shared.reserved())
+    };
     controllers.push(Arc::new(
-        Signer::for_any_family(parts.authority.clone(), move || shared.reserved())
+        Signer::for_any_family(parts.authority.clone(), reserved)
             .with_chain(
                 bundle
                     .map(|bundle| bundle.cross_certificates_pem(Purpose::Cluster))

@@ -14,6 +14,7 @@ use trierarch_raft::{Cause, Member, NodeId, Op, Store, StoreError, Txn, TxnId, V
 use crate::bootstrap::ClusterSettings;
 use crate::features::{ENCRYPTED_STORE_FORMAT, ENCRYPTION, NETWORK_SETTINGS, ROTATION};
 use crate::identity::{Names, Reserved};
+use crate::internal_record::{self, Undecodable};
 
 /// The features of this release that every master must support before the cluster uses them.
 pub const FEATURES: &[&str] = &[ENCRYPTION, NETWORK_SETTINGS, ROTATION];
@@ -104,8 +105,19 @@ pub(crate) fn announcing_txn(master: &str, key: Bytes, value: Bytes, guards: Vec
     }
 }
 
+/// Returns a master's announcement if it is readable. Without one, a master counts as lacking all features, and writes
+/// it again when it starts.
 fn read(view: &View, id: NodeId) -> Option<Announcement> {
-    serde_json::from_slice(&view.get(&key(id))?.value).ok()
+    internal_record::read(view, &key(id)).ok()?
+}
+
+/// Fails if [`reserved`] lacks the names or addresses in a record that cannot be decoded.
+pub(crate) fn ensure_readable(store: &Store) -> Result<(), Undecodable> {
+    let view = store.view();
+    for member in store.status().members {
+        internal_record::read::<Announcement>(&view, &key(member.id))?;
+    }
+    crate::api_address::ensure_readable(&view)
 }
 
 /// Returns the names and addresses in the certificates of the current masters.
@@ -254,6 +266,23 @@ mod tests {
         let revision = store.view().revision();
         announce(store.clone(), names).await;
         assert_eq!(store.view().revision(), revision, "nothing has changed");
+        store.close().await;
+    }
+
+    #[tokio::test]
+    async fn an_undecodable_announcement_is_an_error_until_its_master_replaces_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = Store::open(trierarch_raft::StoreConfig::new(1, dir.path().join("store")))
+            .await
+            .unwrap();
+        store.initialize().await.unwrap();
+
+        internal_record::put_undecodable(&store, &key(1)).await;
+        assert!(ensure_readable(&store).is_err());
+        assert!(!all_support(&store, ENCRYPTION));
+
+        announce(store.clone(), Names::new("m1", Vec::new(), "cluster.local")).await;
+        ensure_readable(&store).unwrap();
         store.close().await;
     }
 }

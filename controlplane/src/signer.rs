@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
+use trierarch_api::json::texts;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{GroupResource, Object, ObjectKey, SigningRequest, Snapshot, Subresource, users};
 use trierarch_controllers::{Action, Context, Controller, PatchKind, Plan};
@@ -45,19 +46,19 @@ pub struct Signer {
     ca: Authority,
     /// The cross-certificates that follow each certificate, as PEM.
     chain_pem: String,
-    masters: Box<dyn Fn() -> ReservedOf<IpAddr> + Send + Sync>,
+    masters: Box<dyn Fn() -> anyhow::Result<ReservedOf<IpAddr>> + Send + Sync>,
     periods: ShortPeriods,
 }
 
 impl Signer {
     /// Creates a signer that uses this CA. It never signs names or addresses that `masters` reports as reserved.
     pub fn new(authority: Authority, masters: Masters) -> Self {
-        Self::for_any_family(authority, move || masters().into_any_family())
+        Self::for_any_family(authority, move || Ok(masters().into_any_family()))
     }
 
     pub(crate) fn for_any_family(
         authority: Authority,
-        masters: impl Fn() -> ReservedOf<IpAddr> + Send + Sync + 'static,
+        masters: impl Fn() -> anyhow::Result<ReservedOf<IpAddr>> + Send + Sync + 'static,
     ) -> Self {
         Self {
             ca: authority,
@@ -132,22 +133,14 @@ fn plan(
     view: &dyn Snapshot,
     ca: &Authority,
     chain_pem: &str,
-    masters: &dyn Fn() -> ReservedOf<IpAddr>,
+    masters: &dyn Fn() -> anyhow::Result<ReservedOf<IpAddr>>,
     periods: ShortPeriods,
     now: Timestamp,
 ) -> Plan {
     let value = object.value();
     let spec = &value["spec"];
     let text = |field: &str| spec[field].as_str().unwrap_or_default();
-    let list = |field: &str| -> Vec<String> {
-        spec[field]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .map(str::to_owned)
-            .collect()
-    };
+    let list = |field: &str| Vec::from_iter(texts(spec, field).map(str::to_owned));
     if is_finished(&value) {
         return delete_when_expired(
             object,
@@ -180,14 +173,22 @@ fn plan(
         .ok()
         .and_then(|content| content.subject.node())
         .map(str::to_owned);
-    let reserved = || reserved(view, masters(), node.as_deref());
+    // Only serving certificates have names and addresses, so agents can renew their credentials in any case.
+    let reserved = match (request.signer == csr::SERVING_SIGNER).then(masters) {
+        None => ReservedOf::default(),
+        Some(Ok(masters)) => reserved(view, masters, node.as_deref()),
+        Some(Err(error)) => {
+            tracing::error!(name = object.name, %error, "Postponed a certificate because the masters' names are unknown");
+            return check_again(object, now);
+        }
+    };
     if condition(&value, "Approved").is_some() {
         if !csr::SIGNERS.contains(&request.signer) {
             // The request is for another signer, which may never issue a certificate.
             return delete_when_expired(object, PENDING_TTL, now);
         }
         let certificate = parsed.and_then(|content| {
-            let mut leaf = csr::certificate_any_family(&request, &content, &reserved())?;
+            let mut leaf = csr::certificate_any_family(&request, &content, &reserved)?;
             if let Some(lifetime) = periods.node_certificate_lifetime().filter(|_| node.is_some()) {
                 leaf.lifetime = leaf.lifetime.min(lifetime);
             }
@@ -211,7 +212,7 @@ fn plan(
     let Ok(content) = &parsed else {
         return delete_when_expired(object, PENDING_TTL, now);
     };
-    match csr::approve_any_family(&request, content, &node_state(view, node.as_deref(), now), &reserved()) {
+    match csr::approve_any_family(&request, content, &node_state(view, node.as_deref(), now), &reserved) {
         Decision::Approve(message) => approval_patch(object, &condition_of("Approved", "AutoApproved", message, now)),
         Decision::Deny(denial_message) => {
             approval_patch(object, &condition_of("Denied", "NotTheNodesOwn", &denial_message, now))
@@ -408,6 +409,7 @@ mod tests {
     struct Cluster {
         fake: FakeCluster,
         authority: Authority,
+        masters: fn() -> anyhow::Result<ReservedOf<IpAddr>>,
     }
 
     impl Cluster {
@@ -429,6 +431,7 @@ mod tests {
             Self {
                 authority: Authority::create("test", now()).expect("created"),
                 fake,
+                masters: || Ok(masters()),
             }
         }
 
@@ -454,7 +457,7 @@ mod tests {
                 &self.fake.view(),
                 &self.authority,
                 "",
-                &masters,
+                &self.masters,
                 ShortPeriods::default(),
                 now(),
             )
@@ -626,5 +629,44 @@ mod tests {
             (plan.actions.len(), plan.requeue_after),
             (0, Some(PENDING_TTL.unsigned_abs()))
         );
+    }
+
+    #[test]
+    fn only_serving_certificates_wait_while_the_names_of_the_masters_are_unreadable() {
+        let mut cluster = Cluster::new();
+        cluster.masters = || anyhow::bail!("undecodable");
+        let user = "system:node:n1";
+        let decide = |signer, addresses| cluster.decide(user, "system:nodes", signer, &pem(&[user], addresses), true);
+
+        let serving = decide(csr::SERVING_SIGNER, &["10.0.0.11"][..]);
+        assert!(serving.actions.is_empty() && serving.requeue_after == Some(REQUEUE_DELAY_MIN.unsigned_abs()));
+        assert!(status(&decide(csr::CLIENT_SIGNER, &[]))["certificate"].is_string());
+    }
+
+    #[test]
+    fn a_clock_jump_or_an_old_backup_expires_only_old_requests() {
+        let Cluster {
+            fake,
+            authority,
+            masters,
+        } = Cluster::new();
+        let signer = Signer::for_any_family(authority, masters);
+        let key = ObjectKey::new(REQUESTS, "", "r");
+        let actions_after = |hours| {
+            let context = Context {
+                view: &fake.view(),
+                now: fake.now() + SignedDuration::from_hours(hours),
+                failure: None,
+            };
+            signer.decide(&key, &context).actions
+        };
+        // A request that cannot be read looks the same as this missing one.
+        assert!(actions_after(9000).is_empty());
+
+        fake.add(json!({
+            "apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest", "metadata": {"name": "r"},
+        }));
+        assert!(actions_after(-9000).is_empty() && actions_after(23).is_empty());
+        assert!(matches!(&actions_after(25)[..], [Action::Delete { options, .. }] if options.uid.is_some()));
     }
 }

@@ -48,6 +48,11 @@ pub fn remembered(data_dir: &Path) -> Option<SocketAddrV4> {
     }
 }
 
+/// Fails if [`stored`] returns nothing only because the record cannot be decoded.
+pub(crate) fn ensure_readable(view: &View) -> Result<(), internal_record::Undecodable> {
+    internal_record::read::<Record>(view, KEY).map(drop)
+}
+
 /// Returns the API's floating address according to the store.
 pub(crate) fn stored(view: &View) -> Option<SocketAddr> {
     read(view)?.address
