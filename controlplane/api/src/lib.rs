@@ -36,6 +36,8 @@ mod values;
 pub use admission::quota;
 pub use codec::decode::FieldValidation;
 pub use codec::{decode, protobuf};
+#[doc(hidden)]
+pub use contracts::unreadable;
 pub use contracts::{
     address_range, app_armor, attach, authors, backups, claims, cluster_network, departure, dev, diagnostics, exposure,
     failover, fencing, image_lookup, ingress, kept, node_network, node_ports, node_problems, ping, placement,

@@ -270,6 +270,11 @@ async fn list<T: DeserializeOwned + Send + Sync>(
         objects.extend(cached.map(|object| (key, object)));
         tokio::task::coop::consume_budget().await;
     }
+    for key in trierarch_api::unreadable::listed(&metadata).map_err(decode_failure)? {
+        skip(&key, &"the master cannot decode the stored object", tracked);
+        let previous = shared.objects.read().get(&key).cloned();
+        objects.extend(previous.map(|object| (key, object)));
+    }
     shared.replace(objects);
     tracked.caught_up();
     shared.set_version(&version);
@@ -397,7 +402,7 @@ fn to_cached<T: DeserializeOwned>(mut object: Value, trim: &Trim<T>) -> serde_js
     Ok(Arc::new(typed))
 }
 
-fn skip(key: &(String, String), error: &serde_json::Error, tracked: &Tracked) {
+fn skip(key: &(String, String), error: &dyn std::fmt::Display, tracked: &Tracked) {
     tracing::warn!(namespace = key.0, name = key.1, %error, "Ignored an object that cannot be decoded");
     tracked.skipped(key, error.to_string());
 }
@@ -454,6 +459,24 @@ mod tests {
             body.len()
         );
         stream.write_all(response.as_bytes()).await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn an_object_that_the_master_cannot_decode_stays_in_the_cache() {
+        let (listener, _client, reflector) = start::<Value>().await;
+        respond(
+            &listener,
+            r#"{"items":[{"metadata":{"name":"damaged"}},{"metadata":{"name":"deleted"}}]}"#,
+        )
+        .await;
+        respond(&listener, "not an event\n").await;
+
+        let mut list = serde_json::json!({"items": []});
+        trierarch_api::unreadable::record(&mut list["metadata"], &[(String::new(), "damaged".into())]);
+        respond(&listener, &list.to_string()).await;
+        respond(&listener, "").await;
+        assert!(reflector.get("", "damaged").is_some());
+        assert!(reflector.get("", "deleted").is_none());
     }
 
     #[tokio::test]

@@ -49,6 +49,12 @@ impl Snapshot for FakeView {
         self.objects.get(&key).cloned()
     }
 
+    fn has_unreadable(&self, resource: &GroupResource, namespace: Option<&str>) -> bool {
+        self.unreadable
+            .iter()
+            .any(|key| key.resource == *resource && namespace.is_none_or(|name| key.namespace == name))
+    }
+
     fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Object>> {
         self.objects
             .range(ObjectKey::new(resource.clone(), namespace.unwrap_or_default(), "")..)

@@ -316,7 +316,7 @@ impl Kubelet {
     }
 }
 
-/// Returns whether a pod is missing from the agent's list only because the agent cannot decode it.
+/// Returns whether a pod is missing from the agent's list only because the agent or the master cannot decode it.
 fn is_undecodable(pod: &Pod, report: &Report) -> bool {
     report.undecodable.iter().any(|object| {
         object.path.starts_with("/api/v1/pods")

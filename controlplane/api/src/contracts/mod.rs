@@ -27,5 +27,7 @@ pub mod pull_progress;
 pub mod scale_to_zero;
 pub mod service_cidr;
 pub mod transfer;
+#[doc(hidden)]
+pub mod unreadable;
 pub mod users;
 pub mod volumes;

@@ -72,6 +72,12 @@ pub trait Snapshot: Send + Sync {
     fn has_failed_read(&self) -> bool {
         false
     }
+    /// Returns whether [`Self::list`] omits an object that exists but cannot be read. Check this before a destructive
+    /// step that relies on the absence of other objects. This method is internal to Trierarch.
+    #[doc(hidden)]
+    fn has_unreadable(&self, _resource: &GroupResource, _namespace: Option<&str>) -> bool {
+        false
+    }
     /// Returns the objects of all resources that are indexed under `term`.
     fn all_by_term(&self, registry: &Registry, term: &IndexTerm) -> Vec<Arc<Object>> {
         registry

@@ -94,10 +94,12 @@ impl Selection {
     }
 
     /// Returns the matching records. Each step runs over a batch of records, so that their CPU cache misses overlap.
+    /// With `keeps_unreadable`, a record that cannot be decoded may match, so that the response reports it.
     fn filter_records<'a>(
         &self,
         registry: &Registry,
         records: impl Iterator<Item = &'a Arc<Record>>,
+        keeps_unreadable: bool,
     ) -> impl Iterator<Item = &'a Arc<Record>> {
         const BATCH_SIZE: usize = 64;
         let mut records = records.fuse();
@@ -106,14 +108,11 @@ impl Selection {
         });
         batches.flat_map(move |some| {
             let mut objects = Vec::with_capacity(some.len());
-            objects.extend(
-                some.into_iter()
-                    .filter_map(|record| Some((record, object_in(registry, record)?))),
-            );
-            objects.retain(|(_, object)| self.label_filter.may_match(object));
+            objects.extend(some.into_iter().map(|record| (record, object_in(registry, record))));
+            objects.retain(|(_, object)| object.map_or(keeps_unreadable, |object| self.label_filter.may_match(object)));
             objects
                 .into_iter()
-                .filter(|(_, object)| self.matches(object))
+                .filter(|(_, object)| object.is_none_or(|object| self.matches(object)))
                 .map(|(record, _)| record)
         })
     }
@@ -596,10 +595,18 @@ impl ListQuery {
         });
         let selects_all = selection.is_everything();
         let index_decides = index_key.is_some() && kind.is_pods() && selection.has_one_field_only();
-        let mut wanted: Box<dyn Iterator<Item = &Arc<Record>>> = if selects_all || index_decides {
+        let mut wanted: Box<dyn Iterator<Item = &Arc<Record>>> = if selects_all {
             Box::new(records)
+        } else if index_decides {
+            // An agent stops the pods that its list lacks, so any damage must be known before the response begins.
+            Box::new(records.inspect(|record| {
+                object_in(&server.registry, record);
+            }))
         } else {
-            Box::new(selection.filter_records(&server.registry, records))
+            // A field selector may be all that authorizes the request, which must not learn other objects' names.
+            let keeps_unreadable =
+                selection.fields.is_everything() || (exact_record.is_some() && source.override_records.is_none());
+            Box::new(selection.filter_records(&server.registry, records, keeps_unreadable))
         };
         let items: Vec<Arc<Record>> = wanted
             .by_ref()

@@ -7,7 +7,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use trierarch_api::kinds::pod;
-use trierarch_api::{Kind, Object, object, protobuf};
+use trierarch_api::{Kind, Object, ObjectKey, object, protobuf, unreadable};
 use trierarch_raft::Record;
 
 use crate::apiserver::ApiServer;
@@ -56,6 +56,36 @@ impl Writer {
         list_meta: &Value,
         bytes_max: usize,
     ) -> Option<ApiResponse> {
+        let omitted: Vec<(String, String)> = items
+            .iter()
+            .filter(|record| self.must_report(record))
+            .filter_map(|record| ObjectKey::parse(&record.key))
+            .map(|key| (key.namespace, key.name))
+            .collect();
+        let Some((namespace, name)) = omitted.first() else {
+            return self.try_encode(items, list_meta, bytes_max);
+        };
+
+        let mut list_meta = list_meta.clone();
+        if self.format == negotiate::JSON {
+            unreadable::record(&mut list_meta, &omitted);
+        }
+        let warning = format!(
+            "the list omits stored objects that cannot be decoded ({} in all), such as {}: see the master's log",
+            omitted.len(),
+            format!("{namespace}/{name}").trim_start_matches('/').escape_default()
+        );
+        let response = self.try_encode(items, &list_meta, bytes_max)?;
+        Some(encode::set_warnings(response, vec![warning]))
+    }
+
+    /// Returns whether the response must name a record as omitted. Other formats than plain JSON decode their objects
+    /// later, chunk by chunk, so they report only damage that is already known.
+    fn must_report(&self, record: &Record) -> bool {
+        (self.format == negotiate::JSON || record.parsed.get().is_some()) && !self.is_readable(record)
+    }
+
+    fn try_encode(&self, items: Vec<Arc<Record>>, list_meta: &Value, bytes_max: usize) -> Option<ApiResponse> {
         let Self {
             kind, format: chosen, ..
         } = self;

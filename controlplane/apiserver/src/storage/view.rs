@@ -126,6 +126,13 @@ impl Snapshot for StoreSnapshot {
         self.has_failed_read.load(Ordering::Relaxed)
     }
 
+    fn has_unreadable(&self, resource: &GroupResource, namespace: Option<&str>) -> bool {
+        let prefix = ObjectKey::prefix(resource, namespace);
+        self.view
+            .range(&prefix, None)
+            .any(|record| object_in(&self.registry, record).is_none())
+    }
+
     fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Object>> {
         let prefix = ObjectKey::prefix(resource, namespace);
         self.view

@@ -47,7 +47,7 @@ pub(super) fn takeover(expired: &ExpiredNode<'_>, view: &dyn Snapshot) -> Takeov
     let (mut takeover, mut released_disks, mut removals) = (Takeover::default(), BTreeSet::new(), Vec::new());
     for pod in &guarded {
         let volumes = volumes(pod, view);
-        if let Some(reason) = blocking_reason(expired, &volumes, &still_mounted, view) {
+        if let Some(reason) = blocking_reason(expired, &pod.namespace, &volumes, &still_mounted, view) {
             let message = format!("The pod stays on the unresponsive node {}, because {reason}", node.name);
             takeover.blocked.push(Report::warning(pod, "FailoverBlocked", message));
         } else if pod.deletion_timestamp.is_none() {
@@ -118,6 +118,7 @@ fn volumes(pod: &Object, view: &dyn Snapshot) -> Vec<Arc<Object>> {
 /// Returns why a pod with these volumes cannot be taken over.
 fn blocking_reason(
     expired: &ExpiredNode<'_>,
+    namespace: &str,
     volumes: &[Arc<Object>],
     still_mounted: &BTreeSet<String>,
     view: &dyn Snapshot,
@@ -140,6 +141,12 @@ fn blocking_reason(
         if is_exclusive && disk_name(volume).is_some_and(|disk| still_mounted.contains(&disk)) {
             return Some(format!(
                 "a pod without automatic failover uses its volume {} too. {ADVICE}",
+                volume.name
+            ));
+        }
+        if is_exclusive && view.has_unreadable(&PODS, Some(namespace)) {
+            return Some(format!(
+                "a pod that cannot be read may use its volume {} too. {ADVICE}",
                 volume.name
             ));
         }

@@ -146,10 +146,11 @@ fn the_leader_of_a_restored_store_waits_the_full_timeout_for_an_old_lease() {
 }
 
 #[test]
-fn an_unreadable_lease_or_node_starts_no_takeover() {
+fn an_unreadable_lease_node_or_neighbour_starts_no_takeover() {
     for (key, expected) in [
         (ObjectKey::new(LEASES, LEASE_NAMESPACE, "n1"), "db"),
         (ObjectKey::new(NODES, "", "n1"), "db"),
+        (ObjectKey::new(PODS, "default", "neighbour"), "db"),
         (ObjectKey::new(LEASES, LEASE_NAMESPACE, "unrelated"), ""),
     ] {
         let fixture = Fixture::new("n2,n3", &json!({}));

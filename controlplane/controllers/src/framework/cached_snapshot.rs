@@ -50,6 +50,14 @@ impl Snapshot for CachedSnapshot<'_> {
         self.snapshot.get(resource, namespace, name)
     }
 
+    fn has_failed_read(&self) -> bool {
+        self.snapshot.has_failed_read()
+    }
+
+    fn has_unreadable(&self, resource: &GroupResource, namespace: Option<&str>) -> bool {
+        self.snapshot.has_unreadable(resource, namespace)
+    }
+
     fn list(&self, resource: &GroupResource, namespace: Option<&str>) -> Vec<Arc<Object>> {
         let Some(name) = namespace else {
             return self.snapshot.list(resource, None);

@@ -160,3 +160,35 @@ async fn a_definition_with_the_name_of_a_built_in_resource_deletes_none_of_its_o
 
     assert_eq!(deleted(&cluster, SignedDuration::ZERO), "");
 }
+
+#[actix::test]
+async fn only_a_readable_namespace_that_was_deleted_loses_its_content() {
+    let outcome = |jump, change: fn(&FakeCluster, &ObjectKey)| {
+        let cluster = FakeCluster::new();
+        let [shop, _] = ["shop", "shop-2"].map(|name| {
+            let namespace = json!({"metadata": {"finalizers": ["example.com/hold"]}});
+            let key = put(&cluster, &format!("v1 Namespace {name}"), namespace, None);
+            put(
+                &cluster,
+                &format!("v1 Secret in-{name}"),
+                json!({"metadata": {"namespace": name}}),
+                None,
+            );
+            key
+        });
+
+        change(&cluster, &shop);
+        let names = deleted(&cluster, jump);
+        Vec::from_iter(names.split(' ').filter(|name| name.starts_with("in-"))).join(" ")
+    };
+    let delete = |cluster: &FakeCluster, key: &ObjectKey| {
+        let namespace = cluster.get(&key.resource, "", &key.name).unwrap();
+        cluster.apply(Action::delete(&namespace).into()).unwrap();
+    };
+
+    assert_eq!(outcome(YEAR, |_, _| {}), "");
+    assert_eq!(outcome(YEAR, FakeCluster::remove), "");
+    assert_eq!(outcome(YEAR, FakeCluster::make_unreadable), "");
+    assert_eq!(outcome(-YEAR, |_, _| {}), "");
+    assert_eq!(outcome(YEAR, delete), "in-shop");
+}

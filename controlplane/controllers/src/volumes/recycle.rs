@@ -58,6 +58,12 @@ fn start(volume: &Object, view: &dyn Snapshot) -> Plan {
     let spec = &volume.value()["spec"];
     let why = match pod_spec(spec, view) {
         Ok(_) if is_in_use(&spec["claimRef"], view) => "a pod still uses the volume's claim",
+        Ok(_)
+            if view.has_unreadable(&NODES, None)
+                || view.has_unreadable(&PODS, Some(at(spec, "/claimRef/namespace"))) =>
+        {
+            "a Node or a pod that may have the volume cannot be read: see the master's log"
+        }
         Ok(pod_spec) => {
             let owners = [controller_reference(volume)];
             let metadata = json!({"name": pod_name(volume), "namespace": NAMESPACE, "ownerReferences": owners});

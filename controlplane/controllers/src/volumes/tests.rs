@@ -556,3 +556,36 @@ fn an_unreadable_claim_is_a_failed_read_for_its_volume() {
     let _discarded = world.decide(&volume);
     assert!(world.cluster.view().has_failed_read());
 }
+
+#[test]
+fn nothing_is_recycled_while_a_node_or_a_pod_is_unreadable() {
+    for (resource, namespace, recyclers) in [(NODES, "", 0), (PODS, "default", 0), (PODS, "other", 1)] {
+        let world = World::new(Volumes);
+        world
+            .cluster
+            .make_unreadable(&ObjectKey::new(resource, namespace, "damaged"));
+
+        released_for_recycling(&world, &["n1"]);
+        assert_eq!(world.cluster.list(&PODS).len(), recyclers, "{namespace}");
+    }
+}
+
+/// A backup may have been taken during the recycling, and a later claim may have used the volume since then.
+#[test]
+fn a_restored_store_continues_to_recycle_until_the_policy_is_changed() {
+    let before = World::new(Volumes);
+    let volume = released_for_recycling(&before, &["n1"]);
+    let world = World::with_cluster(before.cluster, Volumes);
+    world.wait(HOUR);
+    let recycler = world.cluster.list(&PODS)[0].key();
+    assert!(world.object(&recycler).deletion_timestamp.is_none());
+
+    world.edit(&volume, json!({"spec": {"persistentVolumeReclaimPolicy": "Retain"}}));
+    assert!(
+        world
+            .cluster
+            .list(&PODS)
+            .iter()
+            .all(|pod| pod.deletion_timestamp.is_some())
+    );
+}

@@ -1,11 +1,15 @@
-//! Tests of what the removal of keys and a restore delete (`docs/decisions/deletions.md`).
+//! Tests that damaged objects, the removal of keys and a restore delete no more than is due
+//! (`docs/decisions/deletions.md`).
 
+use trierarch_api::IndexTerm;
 use trierarch_apiserver::storage::encryption::keyring::{KEYRING_KEY, Phase};
+use trierarch_client::{Reflector, Request};
+use trierarch_raft::Op;
 
 use super::fixture::{Master, new_bundle};
 use super::restore;
 use crate::disaster::{self, Identity};
-use crate::encryption::{Config, TIMEOUT, keyring};
+use crate::encryption::{Config, TIMEOUT, keyring, txn};
 use crate::internal_record::put_undecodable;
 use crate::masters::announcing_txn;
 
@@ -84,5 +88,45 @@ async fn a_restored_store_is_not_overwritten_and_removes_a_key_only_after_rewrit
     assert_eq!(finish_rotation(&master).await, 1);
     assert_eq!(master.status().keys[0].objects, 1);
     assert_eq!(master.read("secrets", "a").await.as_deref(), Some("text"));
+    master.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_list_names_the_damaged_pod_that_it_omits() {
+    let dir = tempfile::tempdir().unwrap();
+    let master = Master::alone(dir.path(), &new_bundle(), Config::default())
+        .await
+        .unwrap();
+    let (handle, client) = master.serve();
+    let damaged = Op::Put {
+        key: "/pods/shop/db".into(),
+        value: "{".into(),
+        split: 0,
+        terms: vec![IndexTerm::Node("n1".into()).to_bytes()],
+    };
+    master.store.txn(txn(Vec::new(), vec![damaged]), TIMEOUT).await.unwrap();
+
+    for (target, is_named) in [
+        ("pods?fieldSelector=spec.nodeName%3Dn1", true),
+        ("pods?fieldSelector=spec.nodeName%3Dn2", false),
+        ("pods", true),
+        ("pods?labelSelector=app", true),
+        ("namespaces/shop/pods?fieldSelector=metadata.name%3Ddb", true),
+        ("pods?fieldSelector=metadata.name%3Dweb", false),
+        ("namespaces/other/pods", false),
+    ] {
+        let path = format!("/api/v1/{target}");
+        let response = client.request(Request::get(&path)).await.unwrap();
+        assert_eq!(response.headers.contains_key("warning"), is_named, "{target}");
+
+        let pods = Reflector::<serde_json::Value>::start(client.clone(), &path);
+        pods.ready().await;
+        let skipped = client.freshness().subscribe().borrow().undecodable.clone();
+        let is_reported = skipped.iter().any(|pod| pod.path == path && pod.name == "db");
+        assert_eq!(is_reported, is_named, "{target}");
+    }
+
+    drop(client);
+    handle.stop().await;
     master.stop().await;
 }

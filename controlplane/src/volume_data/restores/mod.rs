@@ -22,7 +22,6 @@ use trierarch_api::transfer::{self, Phase, Transfer};
 use trierarch_api::volumes::{CLAIMS, VOLUMES};
 use trierarch_api::{ApiError, ObjectKey, Reason, Snapshot};
 use trierarch_apiserver::User;
-use trierarch_apiserver::apiserver::StoreSnapshot;
 use trierarch_apiserver::clock::Deadline;
 use trierarch_apiserver::local::DeleteOptions;
 use trierarch_apiserver::message::request_info::RequestInfo;
@@ -160,13 +159,12 @@ pub(super) fn needed_backups(services: &Services) -> BTreeSet<String> {
 ///
 /// # Errors
 /// Fails if an object that may need a backup is damaged, or its encryption key is unavailable.
-pub(super) fn checked_needed_backups(snapshot: &StoreSnapshot) -> anyhow::Result<BTreeSet<String>> {
+pub(super) fn checked_needed_backups(snapshot: &dyn Snapshot) -> anyhow::Result<BTreeSet<String>> {
     let needed = needed_in(snapshot);
 
-    // A list omits a damaged object without recording a failed read.
     let is_complete = [RESTORES, VOLUMES]
         .iter()
-        .all(|resource| snapshot.list(resource, None).len() == snapshot.view.count(&ObjectKey::prefix(resource, None)));
+        .all(|resource| !snapshot.has_unreadable(resource, None));
     anyhow::ensure!(
         is_complete && !snapshot.has_failed_read(),
         "cannot check which backups are being restored, because a Restore, claim or volume cannot be read: see the \
