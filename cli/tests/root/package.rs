@@ -55,6 +55,8 @@ fn a_purge_removes_only_the_files_of_the_packaged_services() {
         left_after("echo 'ExecStart=/bin/true agent $OPTIONS' >/etc/systemd/system/trierarch-agent.service"),
         "agent.env agent.token\n"
     );
+    let unreadable_unit = "mkdir /etc/systemd/system/trierarch-agent.service";
+    assert_eq!(left_after(unreadable_unit), "agent.env agent.token\n");
 }
 
 #[test]

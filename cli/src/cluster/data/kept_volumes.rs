@@ -2,6 +2,7 @@
 //! place and saves a PersistentVolume for each in `volumes.json`. The next `up` creates these objects, each reserved
 //! for a claim of the old name.
 
+use std::collections::HashSet;
 use std::io::ErrorKind;
 use std::path::Path;
 
@@ -13,6 +14,7 @@ use trierarch_api::transfer::{Transfer, is_restoring};
 use trierarch_api::volumes::{built_in_node, remover};
 use trierarch_client::kubeconfig;
 use trierarch_primitives::atomic_file::{self, Durability, Mode};
+use trierarch_primitives::stored;
 
 use crate::cluster::topology::Topology;
 
@@ -26,7 +28,8 @@ pub fn are_kept(data_dir: &Path) -> bool {
     data_dir.join(VOLUMES_FILE).exists()
 }
 
-/// Lists the running cluster's volumes and saves them to disk. Returns their number.
+/// Lists the running cluster's volumes and saves them to disk. Returns their number, including the directories that
+/// have no PersistentVolume, as after the restore of an older store.
 ///
 /// # Errors
 /// Fails if the cluster is unreachable, a volume is about to get another directory, or the file cannot be written.
@@ -36,6 +39,9 @@ pub async fn save(topology: &Topology) -> anyhow::Result<usize> {
         .get(VOLUMES_API_PATH)
         .await
         .context("cannot list the volumes to keep, which needs a running cluster: run trierarch up, then try again")?;
+    if let Some((_, name)) = trierarch_api::unreadable::listed(&list["metadata"])?.first() {
+        anyhow::bail!("cannot keep the volume {name}, which the master cannot decode: see its log");
+    }
     if let Some(problem) = items(&list, "items").find_map(trierarch_api::transfer::unreadable) {
         anyhow::bail!("cannot keep the volumes, because {problem}");
     }
@@ -68,7 +74,26 @@ pub async fn save(topology: &Topology) -> anyhow::Result<usize> {
     )
     .with_context(|| format!("cannot write {VOLUMES_FILE} in {}", topology.data_dir.display()))?;
     // If only purges remain, the caller removes all directories, which finishes them.
-    Ok(volumes.iter().filter(|volume| !is_purged(volume)).count())
+    let saved = volumes.iter().filter(|volume| !is_purged(volume)).count();
+    Ok(saved + count_orphans(&topology.data_dir, items(&list, "items").chain(&volumes))?)
+}
+
+/// Counts the nodes' volume directories that belong to none of these PersistentVolumes.
+fn count_orphans<'a>(data_dir: &Path, volumes: impl Iterator<Item = &'a Value>) -> std::io::Result<usize> {
+    let handles: HashSet<&str> = volumes.map(|volume| at(volume, "/spec/csi/volumeHandle")).collect();
+
+    let mut count = 0;
+    for node in stored::entries(&data_dir.join("nodes"))?
+        .iter()
+        .filter(|node| node.is_dir())
+    {
+        for path in stored::entries(&node.join("volumes"))? {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            // The agent's own folders begin with a dot.
+            count += usize::from(!path.is_file() && !name.starts_with('.') && !handles.contains(&*name));
+        }
+    }
+    Ok(count)
 }
 
 /// Creates the saved volumes in a cluster that has just started, and returns a line of output for each.
@@ -236,5 +261,16 @@ mod tests {
     fn volumes_being_deleted_or_of_other_drivers_are_not_kept() {
         assert_eq!(for_next_cluster(&volume(BUILT_IN, "Released", "Delete")), None);
         assert_eq!(for_next_cluster(&volume("other.example", "Bound", "Retain")), None);
+    }
+
+    #[test]
+    fn a_directory_that_a_restored_store_does_not_know_is_counted() {
+        let dir = tempfile::tempdir().unwrap();
+        let known = [json!({"spec": {"csi": {"volumeHandle": "known"}}})];
+
+        for (added, expected) in [("known", 0), (".incoming", 0), ("newer", 1)] {
+            std::fs::create_dir_all(dir.path().join("nodes/n1/volumes").join(added)).unwrap();
+            assert_eq!(count_orphans(dir.path(), known.iter()).unwrap(), expected, "{added}");
+        }
     }
 }
