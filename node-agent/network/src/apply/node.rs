@@ -88,7 +88,8 @@ impl Node {
         Ok(())
     }
 
-    /// Drops the pods' IPv6 packets if the node has only IPv4. Such a node must also work on a kernel without IPv6.
+    /// Drops the pods' IPv6 packets if the node has only IPv4, in case the host turns IPv6 on again for their links.
+    /// A failure is not an error, because such a node must also work on a kernel whose nftables lacks IPv6.
     pub(super) fn drop_unused_ipv6(&self) {
         if self.stack(Family::V6).is_none()
             && std::path::Path::new("/proc/sys/net/ipv6").exists()
