@@ -267,9 +267,13 @@ async fn a_full_disk_refuses_writes_and_recovers_as_root() {
             // An open file would keep its disk space after it is deleted.
             drop(ballast);
             let refused = loop {
+                // On a busy machine, that check may have run already, and would keep the writes from the disk.
+                store.core().disk_full.lock().take();
+                let is_running = store.core().metrics().running_state.is_ok();
                 match store.txn(put("d", &"x".repeat(1 << 20)), TIMEOUT).await {
                     // A write that was in flight may have reached the disk.
                     Ok(_) | Err(StoreError::OutcomeUnknown) => {}
+                    Err(StoreError::ReadOnly(_)) if is_running => tokio::task::yield_now().await,
                     Err(error) => break error,
                 }
             };
