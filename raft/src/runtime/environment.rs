@@ -25,11 +25,11 @@ use crate::experiment::faults::Faults;
 use crate::runtime::clock;
 use crate::state::hub::Event;
 use crate::state::view::View;
+use crate::types::Committed;
 
 /// The idle time after which the kernel probes an accepted connection. A peer may have closed it during a partition,
 /// which the accepting side would never notice, because it only responds.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
-use crate::types::Committed;
 
 /// Any byte stream.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
