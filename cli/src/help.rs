@@ -139,7 +139,7 @@ This page shows the `--help` of every command. It is generated from the program:
                     .map(sections),
             );
         }
-        let path = Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap()).join("../docs/manual/commands.md");
+        let path = Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap()).join("../docs/manual/reference/commands/README.md");
         if std::env::var_os("TRIERARCH_UPDATE_DOCS").is_some() {
             std::fs::write(&path, &page).unwrap();
         }

@@ -1,4 +1,4 @@
-# Prometheus alert rules for the Raft store and the nodes. docs/manual/monitoring.md says what to do about each alert.
+# Prometheus alert rules for the Raft store and the nodes. docs/manual/guides/monitoring.md says what to do about each alert.
 groups:
 - name: trierarch-raft
   rules:

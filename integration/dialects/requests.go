@@ -26,7 +26,7 @@ type topic struct {
 }
 
 // A difference allows our status code for inputs that match a pattern and get their status code from Kubernetes.
-// docs/manual/input-formats.md gives the reasons.
+// docs/manual/reference/input-formats.md gives the reasons.
 type difference struct {
 	pattern      string
 	theirs, ours int

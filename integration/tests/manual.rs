@@ -82,7 +82,7 @@ fn the_commands_of_the_readme_work() -> Result<()> {
 
 #[test]
 fn the_commands_of_the_tutorial_work() -> Result<()> {
-    let output = follow("docs/manual/tutorial.md")?;
+    let output = follow("docs/manual/start/tutorial.md")?;
     ensure!(output.matches("Hello from hello-").count() == 3, "{output}");
     ensure!(
         output.contains("The rollout is stuck.") && output.contains("Crashing in deployment/hello"),

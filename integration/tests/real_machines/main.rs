@@ -1,4 +1,4 @@
-//! Follows docs/manual/several-machines.md on machines with a minimal Debian and systemd. The steps install the
+//! Follows docs/manual/start/several-machines.md on machines with a minimal Debian and systemd. The steps install the
 //! package, build a cluster of three masters and a node, lose the first machine, and remove everything except a backup.
 //! Then three machines that have only IPv6 form a cluster. The argument `--ipv6` runs only that part.
 //!

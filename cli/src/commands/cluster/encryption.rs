@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Secrets are encrypted in the store and in backups by default. What that protects, and how to encrypt other resources or use a KMS:
-  docs/manual/encryption.md in the source, or /usr/share/doc/trierarch/manual/encryption.md")]
+  docs/manual/guides/encryption.md in the source, or /usr/share/doc/trierarch/manual/guides/encryption.md")]
 pub struct Args {
     /// Data directory of the cluster
     #[arg(long, global = true, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]

@@ -34,7 +34,7 @@ Examples:
 
 Run this command on a master, or on the machine of trierarch up. If it is interrupted, run it again.
 What each rotation affects, and which token opens which backup:
-  docs/manual/rotate-credentials.md in the source, or /usr/share/doc/trierarch/manual/rotate-credentials.md")]
+  docs/manual/guides/rotate-credentials.md in the source, or /usr/share/doc/trierarch/manual/guides/rotate-credentials.md")]
 pub struct Args {
     /// Data directory of the cluster, or of this machine's master
     #[arg(long, global = true, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]

@@ -29,9 +29,9 @@ Examples:
 
 If this machine has no cluster created by trierarch up, the masters are found through $KUBECONFIG and named by their member IDs.
 What each command requires, and what to do when quorum is permanently lost:
-  docs/manual/operate-the-store.md in the source, or /usr/share/doc/trierarch/manual/operate-the-store.md
+  docs/manual/guides/operate-the-store.md in the source, or /usr/share/doc/trierarch/manual/guides/operate-the-store.md
 Faults and timers, which need trierarch raft experiments enable, or masters that were started with --experiments:
-  docs/manual/experiment-with-elections.md in the source, or /usr/share/doc/trierarch/manual/experiment-with-elections.md")]
+  docs/manual/guides/experiment-with-elections.md in the source, or /usr/share/doc/trierarch/manual/guides/experiment-with-elections.md")]
 pub struct Args {
     /// Data directory of the cluster
     #[arg(long, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]

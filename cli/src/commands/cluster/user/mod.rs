@@ -27,7 +27,7 @@ Examples:
   trierarch user revoke kubernetes-admin    the administrator's kubeconfig has leaked: replace it
 
 If this machine has no cluster created by trierarch up, the cluster is found through $KUBECONFIG.
-See docs/manual/users.md in the source, or /usr/share/doc/trierarch/manual/users.md")]
+See docs/manual/guides/users.md in the source, or /usr/share/doc/trierarch/manual/guides/users.md")]
 pub struct Args {
     /// Data directory of the cluster
     #[arg(long, global = true, default_value = crate::DEFAULT_DATA_DIR, env = "TRIERARCH_DATA_DIR")]
