@@ -11,8 +11,10 @@ use super::process::STALL_MAX;
 use super::{Cause, Error, Restic, cache};
 
 const VERSION_MIN: (u32, u32) = (0, 14);
-const INSTALLATION: &str =
-    "install restic 0.14 or newer on every master and node, with `apt install restic` or from https://restic.net";
+const INSTALLATION: &str = "install restic 0.14 or newer on every master and node, from your distribution or from \
+    https://restic.net (the package of Ubuntu 22.04 is too old)";
+const UPGRADE: &str = "download restic 0.14 or newer from https://restic.net to /usr/local/bin on every master and \
+    node (the package of Ubuntu 22.04 is too old)";
 /// The directories that are searched after those in `PATH`.
 const STANDARD_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 const THREADS_MAX: usize = 4;
@@ -86,16 +88,7 @@ impl Restic {
                 Ok(Err(error)) => error.to_string(),
                 Err(elapsed) => elapsed.to_string(),
             };
-            supported_version(&text).ok_or_else(|| {
-                let program = self.program.display();
-                Error::new(
-                    Cause::NotInstalled,
-                    format!(
-                        "{program} is too old or does not work ({:.100}); {INSTALLATION}",
-                        text.trim()
-                    ),
-                )
-            })
+            supported_version(&text).ok_or_else(|| Error::new(Cause::NotInstalled, unsupported(&self.program, &text)))
         };
         self.version.get_or_try_init(read).await.copied()
     }
@@ -156,6 +149,15 @@ pub(super) fn find_program() -> Result<PathBuf, Error> {
         .ok_or_else(|| Error::new(Cause::NotInstalled, format!("restic is not installed; {INSTALLATION}")))
 }
 
+/// Returns the message for a program whose `version` command has printed `output`.
+fn unsupported(program: &Path, output: &str) -> String {
+    format!(
+        "{} is too old or does not work ({:.100}); {UPGRADE}",
+        program.display(),
+        output.trim()
+    )
+}
+
 fn supported_version(output: &str) -> Option<(u32, u32)> {
     let mut numbers = output
         .strip_prefix("restic ")?
@@ -174,5 +176,16 @@ mod tests {
         assert_eq!(supported_version("restic 1.0.0-dev (compiled manually)"), Some((1, 0)));
         assert_eq!(supported_version("restic 0.9.6 compiled with go1.12"), None);
         assert_eq!(supported_version(""), None);
+    }
+
+    #[test]
+    fn an_old_version_is_not_answered_with_the_same_package() {
+        let message = unsupported(Path::new("/usr/bin/restic"), "restic 0.12.1\n");
+
+        assert!(
+            message.contains("(restic 0.12.1); download") && message.contains("Ubuntu 22.04"),
+            "{message}"
+        );
+        assert!(!message.contains("apt"), "{message}");
     }
 }
