@@ -72,6 +72,15 @@ pub fn prepare_for_containers(data_dir: &Path) -> anyhow::Result<()> {
     result
 }
 
+/// Like [`prepare_for_containers`], but also succeeds where mounting is not permitted, because only `RUN` needs mounts.
+pub(crate) fn prepare_for_build(data_dir: &Path) -> anyhow::Result<()> {
+    if trierarch_images::is_root_without_mounts() {
+        prepare(data_dir)
+    } else {
+        prepare_for_containers(data_dir)
+    }
+}
+
 /// Like [`prepare_for_containers`], for the directories of a single node.
 ///
 /// # Errors

@@ -283,8 +283,8 @@ fn an_unusable_data_dir_is_rejected_with_advice() {
         let program = env!("CARGO_BIN_EXE_trierarch");
         let context = machine.context("one");
         let commands: [&[&str]; 3] = [&["up"], &["run", "one"], &["build", "-t", "one", &context]];
-        let assert_rejected = |wrapper: &[&str], expected_advice: &[&str]| {
-            for command_args in commands {
+        let assert_rejected = |wrapper: &[&str], commands: &[&[&str]], expected_advice: &[&str]| {
+            for &command_args in commands {
                 let words = [wrapper, &[program], command_args].concat();
                 let output = machine.command(words[0], &words[1..]).output().unwrap();
                 let text = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -296,7 +296,12 @@ fn an_unusable_data_dir_is_rejected_with_advice() {
                 assert!(!machine.path("var/data").exists(), "something was made");
             }
         };
-        assert_rejected(&["setpriv", "--bounding-set=-sys_admin"], &["--privileged"]);
+        // A build needs mounts only for RUN.
+        assert_rejected(
+            &["setpriv", "--bounding-set=-sys_admin"],
+            &commands[..2],
+            &["--privileged"],
+        );
         for (index, directory) in ["/usr/sbin", "/sbin"].into_iter().enumerate() {
             let tool = Path::new(directory).join("mkfs.ext4");
             if tool.exists() {
@@ -313,6 +318,6 @@ fn an_unusable_data_dir_is_rejected_with_advice() {
                 std::fs::remove_file(tool).unwrap();
             }
         }
-        assert_rejected(&[], &["is on overlay", "install e2fsprogs", "-v trierarch:"]);
+        assert_rejected(&[], &commands, &["is on overlay", "install e2fsprogs", "-v trierarch:"]);
     });
 }

@@ -187,7 +187,7 @@ impl Store {
         lease.protect(&layer.digest)?;
         let (id, path) = self.new_layer_directory(lease)?;
         let lower: Vec<PathBuf> = lower_ids.iter().rev().map(|id| self.path("layers").join(id)).collect();
-        match self.extract_checked(layer, &path, &lower) {
+        match self.extract_checked(layer, &path, &lower, unpack::unpack) {
             Ok(size) => {
                 let record = ChainRecord { id, size };
                 self.publish_chain(chain, &record)?;
@@ -203,7 +203,13 @@ impl Store {
     }
 
     /// Extracts a layer and verifies both the blob's digest and the digest of the uncompressed archive.
-    fn extract_checked(&self, layer: &Layer, path: &Path, lower: &[PathBuf]) -> Result<u64, StoreError> {
+    pub(crate) fn extract_checked(
+        &self,
+        layer: &Layer,
+        path: &Path,
+        lower: &[PathBuf],
+        unpacker: unpack::Unpacker,
+    ) -> Result<u64, StoreError> {
         let blob = self.open_blob(&layer.digest)?;
         let extract_error = |source| StoreError::Extract {
             layer: layer.digest.to_string(),
@@ -217,7 +223,7 @@ impl Store {
         match compression::decompress(&mut compressed) {
             Ok(decoder) => {
                 let mut uncompressed = Hashing::with_algorithm(layer.diff_id.algorithm(), decoder);
-                outcome = unpack::unpack(&mut uncompressed, bytes_max, path, lower).map_err(extract_error);
+                outcome = unpacker(&mut uncompressed, bytes_max, path, lower).map_err(extract_error);
                 if outcome.is_ok() {
                     // The digest also covers the padding after the end of the archive.
                     if let Err(error) = bounds::read_padding(&mut uncompressed) {

@@ -20,6 +20,7 @@ mod image;
 mod layers;
 mod lease;
 mod model;
+mod mount_permission;
 mod progress;
 mod referrers;
 pub mod registry;
@@ -47,6 +48,8 @@ pub use import_folder::LoadedArchive;
 pub use layers::RootfsLayers;
 pub use lease::{Lease, Pin};
 pub use login::{LoginError, check_login, check_login_with};
+#[doc(hidden)]
+pub use mount_permission::is_root_without_mounts;
 pub use platform::Platform;
 pub use progress::{Event, Progress};
 pub use pull::{PullError, fetch_content, pull};

@@ -14,6 +14,7 @@ use crate::digest::{Algorithm, Digest};
 use crate::error::{StoreError, chain};
 use crate::image::descriptor_digest;
 use crate::lease::Lease;
+use crate::mount_permission::is_root_without_mounts;
 use crate::platform::Platform;
 use crate::progress::{Event, Progress};
 use crate::reference::Reference;
@@ -126,7 +127,7 @@ fn import_leased(
         return Err(ImportError::NoImage);
     }
     for image in &found {
-        if !options.no_unpack {
+        if !options.no_unpack && !is_root_without_mounts() {
             store.unpack(&*store.parse(&image.target)?, progress)?;
         }
     }

@@ -20,6 +20,8 @@ use trierarch_runtime::resolve::open_below;
 use trierarch_runtime::trees;
 use xattr::FileExt;
 
+use crate::mount_permission::is_root_without_mounts;
+
 /// A normalized path relative to the root, without `.` and `..`. The root itself is the empty path.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct TreePath {
@@ -461,12 +463,12 @@ fn utimes_at(parent: &OwnedFd, name: &OsStr, attributes: &Attributes) -> nix::Re
 }
 
 /// Sets extended attributes, skipping those that the file system or kernel does not support (such as `security.selinux`
-/// on ext4 without SELinux). In a user namespace, also skips those that only the host's root may set.
+/// on ext4 without SELinux). Also skips those that need `CAP_SYS_ADMIN` on the host, if this process lacks it.
 fn set_xattrs(file: &File, attributes: &Attributes) -> io::Result<()> {
     for (name, value) in &attributes.xattrs {
         let needs_root = name.as_bytes().starts_with(b"trusted.")
             || (name.as_bytes().starts_with(b"security.") && name != "security.capability");
-        if needs_root && in_user_namespace() {
+        if needs_root && (in_user_namespace() || is_root_without_mounts()) {
             continue;
         }
         match file.set_xattr(name, value) {

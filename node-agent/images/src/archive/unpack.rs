@@ -19,12 +19,15 @@ use crate::error::ExtractError;
 use crate::sparse::{self, Sparse};
 use crate::tree::{Attributes, Tree, TreePath, finish_file, is_overlay_attribute};
 
-const WHITEOUT_PREFIX: &[u8] = b".wh.";
-const OPAQUE_MARKER: &[u8] = b".wh..wh..opq";
+pub(crate) const WHITEOUT_PREFIX: &[u8] = b".wh.";
+pub(crate) const OPAQUE_MARKER: &[u8] = b".wh..wh..opq";
 const AUFS_PREFIX: &[u8] = b".wh..wh.";
 const XATTR_PREFIX: &[u8] = b"SCHILY.xattr.";
 /// The memory limit for deferred directory times, enough for about 500,000 directories.
 const TIMES_BYTES_MAX: usize = 128 << 20;
+
+/// A function that extracts a layer: [`unpack`] or [`unpack_literally`].
+pub(crate) type Unpacker = fn(&mut dyn Read, u64, &Path, &[PathBuf]) -> Result<u64, ExtractError>;
 
 /// How whiteout entries in an archive are handled.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -33,7 +36,7 @@ pub(crate) enum Whiteouts {
     Overlay,
     /// Skips them, because there are no lower layers.
     Skip,
-    /// Extracts them as ordinary files, because the archive is not a layer (`ADD file.tar`).
+    /// Extracts them as ordinary files, as for an archive that is not a layer (`ADD file.tar`).
     Literal,
 }
 
@@ -51,6 +54,24 @@ pub(crate) fn unpack(
         Whiteouts::Overlay
     };
     extract_archive(archive, bytes_max, root, lower, &TreePath::default(), whiteouts, None)
+}
+
+/// Like [`unpack`], but extracts whiteouts as ordinary files, for the caller to apply.
+pub(crate) fn unpack_literally(
+    archive: &mut dyn Read,
+    bytes_max: u64,
+    root: &Path,
+    lower: &[PathBuf],
+) -> Result<u64, ExtractError> {
+    extract_archive(
+        archive,
+        bytes_max,
+        root,
+        lower,
+        &TreePath::default(),
+        Whiteouts::Literal,
+        None,
+    )
 }
 
 /// Extracts an archive under `prefix`. If `owner` is set, it overrides the owners in the archive.

@@ -1,7 +1,7 @@
 //! Writes an overlay's upper directory as a layer, with sorted entries and whiteouts in the OCI format. Spec: OCI
 //! image-spec, layer.md.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::ffi::OsString;
 use std::fs;
 use std::io::{self, Write};
@@ -38,6 +38,18 @@ pub(crate) fn commit_upper(
     options: LayerOptions,
     lease: &Lease,
 ) -> Result<Option<Layer>, StoreError> {
+    commit_with_opaque(store, upper, lower, &BTreeSet::new(), options, lease)
+}
+
+/// Like [`commit_upper`], and also treats the directories with the relative paths in `opaque` as opaque.
+pub(crate) fn commit_with_opaque(
+    store: &Store,
+    upper: &Path,
+    lower: &[PathBuf],
+    opaque: &BTreeSet<PathBuf>,
+    options: LayerOptions,
+    lease: &Lease,
+) -> Result<Option<Layer>, StoreError> {
     if fs::read_dir(upper).during("list", upper)?.next().is_none() {
         return Ok(None);
     }
@@ -45,6 +57,7 @@ pub(crate) fn commit_upper(
     let mut writer = Writer {
         archive: tar::Builder::new(Hashing::new(compressor)),
         lower,
+        opaque,
         links: HashMap::new(),
         options,
     };
@@ -67,6 +80,7 @@ pub(crate) fn commit_upper(
 struct Writer<'a, W: Write> {
     archive: tar::Builder<W>,
     lower: &'a [PathBuf],
+    opaque: &'a BTreeSet<PathBuf>,
     /// The first path written for each file with hard links, by device and inode.
     links: HashMap<(u64, u64), PathBuf>,
     options: LayerOptions,
@@ -111,7 +125,7 @@ impl<W: Write> Writer<'_, W> {
             header.set_entry_type(EntryType::Directory);
             self.restore_time(name, &meta, &mut header);
             self.append(&mut header, name, &attributes, io::empty())?;
-            if xattr::get(path, opaque_attribute())?.as_deref() == Some(b"y") {
+            if self.opaque.contains(name) || xattr::get(path, opaque_attribute())?.as_deref() == Some(b"y") {
                 self.write_empty_file(&name.join(".wh..wh..opq"))?;
             }
             return self.write_directory(path, name);

@@ -13,6 +13,7 @@ mod context_filter;
 mod copy;
 mod execute;
 mod expand;
+mod flat;
 pub(crate) mod glob;
 mod ignore;
 mod instruction;
@@ -139,8 +140,8 @@ pub(crate) struct Inputs {
     pub(crate) ignore: ignore::Ignore,
 }
 
-/// Builds an image and tags it. Requires root, because layers contain file owners and device nodes, and each step
-/// mounts its own overlay.
+/// Builds an image and tags it. Requires root, because layers contain file owners and device nodes. Only RUN
+/// needs the permission to mount.
 ///
 /// # Errors
 /// Returns a [`BuildError`] if the Containerfile is invalid, a base image is unavailable, or a step fails. No tags are

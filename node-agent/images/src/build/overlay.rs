@@ -43,6 +43,7 @@ impl Workspace {
     }
 
     /// Runs `work` in the mounted tree.
+    #[cfg(test)]
     pub(crate) fn enter<T: Send>(&self, work: impl FnOnce(&Path) -> T + Send) -> io::Result<T> {
         in_mount_namespace(|namespace| Ok(work(namespace.mount(self)?)))?
     }

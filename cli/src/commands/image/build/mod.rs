@@ -132,7 +132,11 @@ pub fn run(runtime: tokio::runtime::Runtime, store: &Store, data_dir: &Path, arg
     let resolved_args: BTreeMap<String, String> = raw_args
         .filter_map(|(name, value)| value.or_else(|| std::env::var(&name).ok()).map(|value| (name, value)))
         .collect();
-    let builder = BuildRuntime::open(data_dir)?;
+    let builder = if trierarch_images::is_root_without_mounts() {
+        None
+    } else {
+        Some(BuildRuntime::open(data_dir)?)
+    };
     let options = BuildOptions {
         context: args.context,
         file: args.file.map(|file| {
@@ -151,7 +155,7 @@ pub fn run(runtime: tokio::runtime::Runtime, store: &Store, data_dir: &Path, arg
             .and_then(|seconds| seconds.parse().ok()),
         args: resolved_args,
         registry: crate::invocation::block_on_runtime(&runtime, registries::for_pulls(data_dir)),
-        runner: Some(builder.runner()),
+        runner: builder.as_ref().map(BuildRuntime::runner),
         platform: args.platform,
         network: if args.network == "none" {
             Network::None

@@ -1,5 +1,7 @@
 //! Executes COPY, ADD and WORKDIR.
 
+use std::path::Path;
+
 use serde_json::{Value, json};
 use trierarch_runtime::spec::RootfsSpec;
 
@@ -86,18 +88,11 @@ impl Build<'_> {
             if let Some(owner_name) = owner_name {
                 placement.owner = Some(resolve_owner(
                     owner_name,
-                    &scratch.workspace("names", &self.protect_and_unpack(&state.layers)?)?,
+                    &self.workspace(scratch, "names", &state.layers)?,
                 )?);
             }
-            let from = from
-                .map(|layers| scratch.workspace("from", &self.protect_and_unpack(layers)?))
-                .transpose()?;
-            let work = |namespace: &Namespace| {
-                let root = from
-                    .as_ref()
-                    .map(|from| namespace.mount(from))
-                    .transpose()
-                    .map_err(StepError::Overlay)?;
+            let from = from.map(|layers| self.workspace(scratch, "from", layers)).transpose()?;
+            self.with_trees(workspace, from.as_ref(), |destination, root| {
                 let image = Finder {
                     root: root.unwrap_or(context.root),
                     ignore: &Ignore::default(),
@@ -114,15 +109,33 @@ impl Build<'_> {
                         }
                     }
                 }
-                Ok(
-                    Destination::open(namespace.mount(workspace).map_err(StepError::Overlay)?)?
-                        .copy_sources(&sources, &placement)?,
-                )
-            };
-            in_mount_namespace(work).map_err(StepError::Overlay)?
+                Ok(Destination::open(destination)?.copy_sources(&sources, &placement)?)
+            })
         })?;
         state.record(step.text, layer);
         Ok(())
+    }
+
+    /// Runs `work` with the root directory of the step's workspace, and that of a workspace which it only reads.
+    fn with_trees(
+        &self,
+        workspace: &Workspace,
+        from: Option<&Workspace>,
+        work: impl FnOnce(&Path, Option<&Path>) -> Result<(), StepError> + Send,
+    ) -> Result<(), StepError> {
+        if !self.can_mount {
+            let source = from.and_then(|from| from.lower.lowerdirs().pop());
+            return work(&workspace.upper, source.as_deref());
+        }
+
+        let mount_and_work = |namespace: &Namespace| {
+            let source = from
+                .map(|from| namespace.mount(from))
+                .transpose()
+                .map_err(StepError::Overlay)?;
+            work(namespace.mount(workspace).map_err(StepError::Overlay)?, source)
+        };
+        in_mount_namespace(mount_and_work).map_err(StepError::Overlay)?
     }
 
     /// Resolves the source arguments. Returns the inputs, and what identifies each of them in the cache key.
@@ -175,9 +188,9 @@ impl Build<'_> {
                 } else {
                     resolve_owner(user, workspace).unwrap_or_default()
                 };
-                Ok(workspace
-                    .enter(|root| Destination::open(root)?.ensure_directory(path, owner))
-                    .map_err(StepError::Overlay)??)
+                self.with_trees(workspace, None, |root, _| {
+                    Ok(Destination::open(root)?.ensure_directory(path, owner)?)
+                })
             },
         )?;
         state.record(step.text, layer);

@@ -63,6 +63,8 @@ pub(super) enum StepError {
     Insecure,
     #[error("RUN needs a container runtime, and none was given")]
     NoRunner,
+    #[error("RUN needs mounts, and therefore CAP_SYS_ADMIN: if this is a container, start it with --privileged")]
+    NoMounts,
     /// [`crate::build::RunStep`] reports its failure as text.
     #[error("{message}")]
     Runner { message: String },

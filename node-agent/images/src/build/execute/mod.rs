@@ -20,16 +20,17 @@ use self::error::StepError;
 use self::scratch::Scratch;
 use super::cache::CachedStep;
 use super::instruction::{Kind, Setting};
-use super::layer::{LayerOptions, commit_upper};
+use super::layer::{LayerOptions, commit_upper, commit_with_opaque};
 use super::overlay::Workspace;
 use super::plan::{Base, Stage};
 use super::state::{State, StateError};
-use super::{BuildError, BuildOptions, Inputs};
+use super::{BuildError, BuildOptions, Inputs, flat};
 use crate::clock;
 use crate::digest::Digest;
-use crate::error::{StoreError, chain};
+use crate::error::{IoContext as _, StoreError, chain};
 use crate::image::{Image, Layer};
 use crate::layers::{RootfsLayers, chain_ids};
+use crate::mount_permission::is_root_without_mounts;
 use crate::progress::{Event, Progress};
 use crate::reference::Reference;
 use crate::store::Store;
@@ -49,6 +50,7 @@ pub(super) fn execute(
         progress,
         runtime: Handle::current(),
         now: clock::now(),
+        can_mount: !is_root_without_mounts(),
         states: BTreeMap::new(),
         total: inputs
             .plan
@@ -87,6 +89,8 @@ struct Build<'a> {
     progress: &'a Progress,
     runtime: Handle,
     now: SystemTime,
+    /// Whether steps work in overlays. Otherwise they use [`flat`] trees.
+    can_mount: bool,
     /// Finished stages.
     states: BTreeMap<usize, State>,
     /// The total number of steps.
@@ -198,19 +202,24 @@ impl Build<'_> {
             return Ok(cached.layer);
         }
         let scratch = Scratch::new(self.store, lease)?;
-        let workspace = scratch.workspace("step", &self.protect_and_unpack(lower_layers)?)?;
-        change(&scratch, &workspace)?;
+        let workspace = self.workspace(&scratch, "step", lower_layers)?;
+        let upper = &workspace.upper;
+        let lower = workspace.lower.lowerdirs();
         let options = LayerOptions {
             mtime_max: epoch,
             ..LayerOptions::default()
         };
-        let layer = commit_upper(
-            self.store,
-            &workspace.upper,
-            &workspace.lower.lowerdirs(),
-            options,
-            lease,
-        )?;
+
+        let layer = if self.can_mount {
+            change(&scratch, &workspace)?;
+            commit_upper(self.store, upper, &lower, options, lease)?
+        } else {
+            flat::link_tree(&lower[0], upper).during("link the lower layers into", upper)?;
+            change(&scratch, &workspace)?;
+            let opaque = flat::keep_changes(&lower[0], upper).during("find the changes in", upper)?;
+            commit_with_opaque(self.store, upper, &lower, &opaque, options, lease)?
+        };
+
         let chain = chain_ids(&[&state.layers, layer.as_slice()].concat()).pop();
         self.store.cache_step(
             &key,
@@ -233,6 +242,17 @@ impl Build<'_> {
             Base::Stage(number) => Ok(&self.states[number].layers),
             Base::Image(name) => Ok(&self.inputs.images[name].layers),
         }
+    }
+
+    /// Creates a workspace on top of `layers`. Without mounts, its only lower directory contains all of them.
+    fn workspace(&self, scratch: &Scratch, name: &str, layers: &[Layer]) -> Result<Workspace, StoreError> {
+        let lower = if self.can_mount {
+            self.protect_and_unpack(layers)?
+        } else {
+            self.protect(layers)?;
+            flat::extract(self.store, layers, &scratch.directory(&format!("{name}-layers"))?)?
+        };
+        scratch.workspace(name, &lower)
     }
 
     fn protect_and_unpack(&self, layers: &[Layer]) -> Result<RootfsLayers, StoreError> {
@@ -265,7 +285,9 @@ impl Build<'_> {
         let target = self
             .store
             .write_blob(manifest.to_string().as_bytes(), &self.inputs.lease)?;
-        self.store.unpack_layers(&state.layers, self.progress)?;
+        if self.can_mount {
+            self.store.unpack_layers(&state.layers, self.progress)?;
+        }
         for tag in &self.options.tags {
             self.store.set_and_claim(tag, &target, &self.inputs.lease)?;
         }

@@ -15,6 +15,9 @@ use crate::progress::Event;
 
 impl Build<'_> {
     pub(super) fn run(&self, run: &Run, step: Step<'_>, state: &mut State) -> Result<(), StepError> {
+        if !self.can_mount {
+            return Err(StepError::NoMounts);
+        }
         if run.insecure && !self.options.allow_insecure {
             return Err(StepError::Insecure);
         }

@@ -23,6 +23,7 @@ use crate::error::{StoreError, chain};
 use crate::fetch::Remote;
 use crate::image::{Image, descriptor_digest};
 use crate::lease::Lease;
+use crate::mount_permission::is_root_without_mounts;
 use crate::progress::{Event, Progress};
 use crate::reference::Reference;
 use crate::registry::mark_fresh;
@@ -247,6 +248,9 @@ impl Pull<'_> {
     async fn unpack(&self, target: &Digest) -> Result<(), PullError> {
         let (target, progress) = (target.clone(), self.progress.clone());
         blocking(self.store, self.reference, move |store| {
+            if is_root_without_mounts() {
+                return Ok(());
+            }
             store.unpack(&*store.parse(&target)?, &progress).map(drop)
         })
         .await
