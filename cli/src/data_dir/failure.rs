@@ -11,7 +11,7 @@ pub fn advise_on_disk_failure(error: anyhow::Error) -> anyhow::Error {
     let is_disk_failure = [Errno::EROFS.desc(), "Input/output error"]
         .iter()
         .any(|description| text.contains(description));
-    if is_disk_failure && !error.is::<Exit>() {
+    if is_disk_failure && !text.contains("/proc/sys") && !error.is::<Exit>() {
         anyhow::anyhow!(
             "{text}: the disk is read-only or fails; read dmesg, and repair or remount the disk, or replace this master"
         )

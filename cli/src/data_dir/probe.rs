@@ -53,7 +53,7 @@ fn attempt(probe_dir: &Path) -> Verdict {
     let unshared = unshare(CloneFlags::CLONE_NEWNS)
         .and_then(|()| mount(none, "/", none, MsFlags::MS_REC | MsFlags::MS_PRIVATE, none));
     if let Err(errno @ (Errno::EPERM | Errno::EACCES)) = unshared {
-        let advice = "if this is a container, start it with docker run --privileged";
+        let advice = "it needs CAP_SYS_ADMIN; if this is a container, start it with docker run --privileged";
         return Verdict::Impossible(format!(
             "containers need mounts, but mounting is not permitted here ({errno}): {advice}"
         ));

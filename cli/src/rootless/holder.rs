@@ -18,6 +18,7 @@ use nix::unistd::{dup2_stdin, dup2_stdout, setsid};
 use trierarch_network::netns;
 
 use super::directory::HolderDir;
+use super::loopback::LoopbackRelays;
 use super::namespaces::{self, Record};
 use super::network::Uplink;
 use super::protocol::{self, Request, Response};
@@ -34,6 +35,7 @@ const IDLE_MS: u16 = 3000;
 struct Holder {
     directory: HolderDir,
     record: Record,
+    relays: Option<LoopbackRelays>,
     /// The connection to the outside or the reason why there is none, once a command has asked for the network.
     uplink: Option<Result<Uplink, String>>,
     /// A process that uses the namespaces. While it runs, there is no need to look for others.
@@ -65,6 +67,7 @@ pub(crate) fn run(data_dir: &Path) -> anyhow::Result<()> {
     let mut holder = Holder {
         directory,
         record,
+        relays: None,
         uplink: None,
         known_user: None,
     };
@@ -164,6 +167,10 @@ impl Holder {
         if !path.exists() {
             netns::create_netns(path).context("cannot create a network namespace")?;
         }
+        if self.relays.is_none() {
+            self.relays = Some(LoopbackRelays::start(path)?);
+        }
+
         if self
             .uplink
             .as_ref()

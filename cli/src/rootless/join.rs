@@ -5,12 +5,12 @@ use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, bail};
 
 use super::directory::HolderDir;
 use super::namespaces::{self, Record};
 use super::protocol::{self, Request};
-use super::{DATA_DIR_VARIABLE, NETWORK_VARIABLE, Scope, cgroup, mounts, requirements, start};
+use super::{DATA_DIR_VARIABLE, NETWORK_VARIABLE, Scope, cgroup, confinement, mounts, requirements, start};
 use crate::cluster::process::ProcessId;
 
 /// Joins the namespaces, starting the holder if necessary, and executes this command again in them. The new program has
@@ -18,6 +18,10 @@ use crate::cluster::process::ProcessId;
 ///
 /// `starts_containers` means that the command warns about what its containers will lack.
 pub(super) fn run_inside(data_dir: &Path, scope: Scope, starts_containers: bool) -> anyhow::Result<Infallible> {
+    if starts_containers && let Some(problem) = confinement::proc_problem() {
+        bail!("this machine is not set up for containers without root:\n  {problem}");
+    }
+
     let is_running = HolderDir::open(data_dir).is_ok_and(|directory| directory.connect().is_ok());
     // The first check comes before anything is created.
     let checked = (!is_running).then(|| requirements::check(false)).transpose()?;

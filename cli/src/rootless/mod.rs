@@ -3,12 +3,15 @@
 
 mod cgroup;
 mod command_line;
+mod confinement;
 mod directory;
 pub(crate) mod holder;
 mod join;
+mod loopback;
 mod mounts;
 mod namespaces;
 mod network;
+mod packages;
 pub(crate) mod ports;
 mod protocol;
 mod relays;
@@ -23,9 +26,11 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, socket};
 use nix::unistd::{User, geteuid};
 
 pub(crate) use self::command_line::{Needs, describe_defaults, set_default};
+pub(crate) use self::confinement::proc_problem;
 use self::directory::HolderDir;
 pub(crate) use self::directory::NAME as HOLDER_DIR;
 pub(crate) use self::join::release_holder;
+pub(crate) use self::packages::{Package, install_command};
 use self::protocol::Request;
 pub(crate) use self::relays::relay_masters;
 

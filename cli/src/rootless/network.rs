@@ -1,11 +1,9 @@
 //! Connects the inner network namespace to the outside, with slirp4netns or pasta.
 //!
-//! Neither program forwards a port or gives access to the host's loopback. Only the host's name servers and proxies on
-//! loopback are relayed, at the same addresses, so that programs in the namespace can use the host's configuration.
+//! Neither program forwards a port or gives access to the host's loopback.
 
-use std::collections::BTreeSet;
 use std::fs::File;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, Ipv6Addr};
 use std::os::fd::{AsFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -16,14 +14,11 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use tokio::process::{Child, Command};
-use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
-use trierarch_network::dns::relay::Relay;
-use trierarch_network::{NetnsRef, bridge, netns, resolv};
+use trierarch_network::{NetnsRef, bridge, netns};
 
+use super::packages::{Package, install_command};
 use crate::cluster::check::which;
-use crate::cluster::loopback_proxy;
-use crate::cluster::parts::RESOLV_CONF;
 
 /// The programs in order of preference, with arguments in which `NETNS` stands for the namespace. slirp4netns is first
 /// because it does not depend on the host's routes. The addresses are link-local, so they hide no routed network.
@@ -31,7 +26,7 @@ use crate::cluster::parts::RESOLV_CONF;
 const PROGRAMS: [(&str, &str, [&str; 2]); 2] = [
     (
         "slirp4netns",
-        "--configure --mtu=65520 --disable-host-loopback --disable-dns --enable-sandbox --enable-seccomp \
+        "--configure --mtu=65520 --disable-host-loopback --enable-sandbox --enable-seccomp \
          --cidr=169.254.131.0/24 --netns-type=path NETNS tap0",
         ["", "--enable-ipv6"],
     ),
@@ -46,13 +41,24 @@ const PROGRAMS: [(&str, &str, [&str; 2]); 2] = [
 /// The file that exists once a cluster has asked for IPv6. It lasts as long as the namespace, also if the holder is killed.
 const IPV6_REQUESTED: &str = "/run/trierarch/ipv6";
 const TUN_DEVICE: &str = "/dev/net/tun";
-/// The addresses of local name servers that `resolv.conf` may list later, when the host has joined another network.
-const LOCAL_NAME_SERVERS: [[u8; 4]; 2] = [[127, 0, 0, 1], [127, 0, 0, 53]];
+/// The option that turns off slirp4netns' name server, which leads to the host's loopback. Version 1.0.1 of Ubuntu
+/// 22.04 lacks it, but has all options in [`PROGRAMS`].
+const DISABLE_DNS: &str = "--disable-dns";
+const SLIRP_DNS_IPV4: Ipv4Addr = Ipv4Addr::new(169, 254, 131, 3);
+const SLIRP_DNS_IPV6: Ipv6Addr = Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, 3);
+/// A path of the namespace that pasta's AppArmor profile allows in Debian 12 and 13. It also allows `/proc/PID/ns/net`,
+/// but no process stays in the namespace.
+const PASTA_NETNS: &str = "/run/user/0/netns/trierarch";
+/// Binds the namespace `$1` to `$2`, and executes the remaining arguments. The script needs its own mount namespace,
+/// because other processes use the host's `/run/user`.
+const BIND_NETNS: &str = r#"mkdir -p /run/user; mount -n -t tmpfs tmpfs /run/user
+mkdir -p "${2%/*}"; : >"$2"; mount -n --bind "$1" "$2"
+shift 2; exec "$@""#;
 const START_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const RESTART_DELAY: Duration = Duration::from_secs(2);
 
-/// The connection to the outside. Dropping it stops the program and the relays.
+/// The connection to the outside. Dropping it stops the program.
 pub(super) struct Uplink {
     pid: Arc<AtomicU32>,
     stop: CancellationToken,
@@ -69,8 +75,7 @@ struct Launcher {
 }
 
 impl Uplink {
-    /// Brings up the loopback link of the namespace at `netns`, and connects the namespace to the caller's. The
-    /// program's log is written to `directory`.
+    /// Connects the namespace at `netns` to the caller's. The program's log is written to `directory`.
     ///
     /// # Errors
     /// Fails, with the remedy, if the namespace cannot be connected. Everything local still works.
@@ -81,14 +86,12 @@ impl Uplink {
             log: directory.join("uplink.log"),
             pid: Arc::default(),
         };
-        bridge::set_loopback_up(launcher.netns.as_fd()).context("cannot bring up the loopback interface")?;
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (pid, stop) = (Arc::clone(&launcher.pid), CancellationToken::new());
         let (stopped, (report, started)) = (stop.clone(), std::sync::mpsc::channel());
         // The kernel kills the program when the thread that started it ends, so one thread does all the work.
         let thread = std::thread::Builder::new().name("uplink".to_owned()).spawn(move || {
             runtime.block_on(async {
-                let _relays = launcher.relay_loopback_services().await;
                 let mut child = match launcher.launch().await {
                     Ok(child) => child,
                     Err(error) => return report.send(Err(error)).unwrap_or_default(),
@@ -132,21 +135,6 @@ impl Drop for Uplink {
 }
 
 impl Launcher {
-    /// Relays the host's name servers and proxies on loopback, until the result is dropped.
-    async fn relay_loopback_services(&self) -> (Vec<Relay>, JoinSet<()>) {
-        let (mut relays, mut proxies) = (Vec::new(), JoinSet::new());
-        for address in loopback_name_servers(&std::fs::read_to_string(RESOLV_CONF).unwrap_or_default()) {
-            match Relay::start(Arc::clone(&self.netns), address, RESOLV_CONF.into()).await {
-                Ok(relay) => relays.push(relay),
-                Err(error) => tracing::warn!(%address, %error, "Could not relay a name server of the host"),
-            }
-        }
-        if let Err(error) = loopback_proxy::expose_in_node(self.netns_path.clone(), &mut proxies) {
-            tracing::warn!(error = format!("{error:#}"), "Could not relay a proxy of the host");
-        }
-        (relays, proxies)
-    }
-
     async fn keep_running(&self, child: &mut Option<Child>) {
         loop {
             if let Some(running) = child {
@@ -179,7 +167,15 @@ impl Launcher {
             if name == "pasta" && failures.is_empty() && !has_default_route() {
                 return Ok(None);
             }
-            let arguments = format!("{} {arguments}", if has_ipv6 { with_ipv6 } else { without_ipv6 });
+
+            let mut arguments = format!("{} {arguments}", if has_ipv6 { with_ipv6 } else { without_ipv6 });
+            let blocks_dns = name == "slirp4netns" && !has_option(&program, DISABLE_DNS).await;
+            if blocks_dns {
+                bridge::prohibit_address(self.netns.as_fd(), SLIRP_DNS_IPV4.into())?;
+            } else if name == "slirp4netns" {
+                arguments = format!("{DISABLE_DNS} {arguments}");
+            }
+
             match self.spawn(&program, &arguments).await {
                 Ok(child) => {
                     if has_ipv6 && name == "slirp4netns" {
@@ -191,6 +187,10 @@ impl Launcher {
                             Some("fd00::2".parse()?),
                         )?;
                     }
+                    if has_ipv6 && blocks_dns {
+                        // IPv6 may have been disabled in the namespace until now.
+                        bridge::prohibit_address(self.netns.as_fd(), SLIRP_DNS_IPV6.into())?;
+                    }
                     return Ok(Some(child));
                 }
                 Err(error) => failures.push(format!("{name} failed: {error:#}")),
@@ -198,7 +198,10 @@ impl Launcher {
         }
         self.pid.store(0, Ordering::Relaxed);
         if failures.is_empty() {
-            bail!("neither slirp4netns nor pasta is installed: install one (Debian: apt-get install slirp4netns)");
+            bail!(
+                "neither slirp4netns nor pasta is installed: run {}",
+                install_command(&[Package::Slirp4netns])
+            );
         }
         bail!("{}", failures.join("; "))
     }
@@ -206,14 +209,9 @@ impl Launcher {
     /// Starts a program, and waits until it has configured the namespace.
     async fn spawn(&self, program: &Path, arguments: &str) -> anyhow::Result<Child> {
         let log = File::create(&self.log).with_context(|| format!("cannot write {}", self.log.display()))?;
-        let arguments = arguments.split_whitespace().map(|word| match word {
-            "NETNS" => self.netns_path.as_path(),
-            word => Path::new(word),
-        });
         let mut child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL"])
-            .arg(program)
-            .args(arguments)
+            .args(command_line(program, arguments, &self.netns_path))
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log)
@@ -234,13 +232,30 @@ impl Launcher {
     }
 }
 
-/// Returns the loopback addresses at which the host may have a name server.
-fn loopback_name_servers(resolv_conf: &str) -> BTreeSet<SocketAddr> {
-    let listed = resolv::parse(resolv_conf).servers().into_iter();
-    listed
-        .filter(|server| server.ip().is_loopback())
-        .chain(LOCAL_NAME_SERVERS.map(|address| SocketAddr::from((address, 53))))
-        .collect()
+/// Returns the words of the command that runs `program` for the namespace at `netns`.
+fn command_line<'a>(program: &'a Path, arguments: &'a str, mut netns: &'a Path) -> Vec<&'a Path> {
+    let mut words: Vec<&Path> = Vec::new();
+    if program.ends_with("pasta") {
+        words.extend(["unshare", "--mount", "sh", "-ec", BIND_NETNS, "sh"].map(Path::new));
+        words.extend([netns, Path::new(PASTA_NETNS)]);
+        netns = Path::new(PASTA_NETNS);
+    }
+
+    words.push(program);
+    words.extend(arguments.split_whitespace().map(|word| match word {
+        "NETNS" => netns,
+        word => Path::new(word),
+    }));
+    words
+}
+
+/// Returns whether the program's help lists `option`.
+async fn has_option(program: &Path, option: &str) -> bool {
+    let mut command = Command::new(program);
+    command.arg("--help").stdin(Stdio::null()).kill_on_drop(true);
+
+    let help = tokio::time::timeout(START_TIMEOUT, command.output()).await;
+    matches!(help, Ok(Ok(output)) if String::from_utf8_lossy(&output.stdout).contains(option))
 }
 
 /// Returns whether the calling thread's network namespace has a default route for IPv4.
@@ -254,11 +269,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_name_servers_on_loopback_are_relayed() {
-        let servers = loopback_name_servers("nameserver 192.0.2.53\nnameserver 127.0.0.53\nnameserver ::1\n");
+    fn only_pasta_gets_another_path_of_the_namespace() {
+        let words = |program: &'static str| command_line(Path::new(program), "-x NETNS", Path::new("/ns"));
+
         assert_eq!(
-            Vec::from_iter(servers.iter().map(ToString::to_string)),
-            ["127.0.0.1:53", "127.0.0.53:53", "[::1]:53"]
+            words("/bin/slirp4netns"),
+            ["/bin/slirp4netns", "-x", "/ns"].map(Path::new)
         );
+        assert!(words("/bin/pasta").ends_with(&["/ns", PASTA_NETNS, "/bin/pasta", "-x", PASTA_NETNS].map(Path::new)));
     }
 }

@@ -2,10 +2,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::ensure;
 use nix::unistd::{User, getegid, geteuid};
 
+use super::confinement;
+use super::packages::{Package, install_command};
 use super::start::{PACKAGED_HOLDER, holder_program};
 use crate::cluster::check::which;
 
@@ -23,11 +26,11 @@ pub(super) struct IdMap {
     pub lines: Vec<[u32; 3]>,
 }
 
-/// Returns the maps of user and group IDs.
+/// Returns the maps of user and group IDs. `is_for_cluster` adds the requirements that image commands do not have.
 ///
 /// # Errors
 /// Fails with every missing requirement and its remedy.
-pub(super) fn check(needs_nft: bool) -> anyhow::Result<Vec<IdMap>> {
+pub(super) fn check(is_for_cluster: bool) -> anyhow::Result<Vec<IdMap>> {
     let read = |path: &str| fs::read_to_string(path).unwrap_or_default();
     let mut problems = kernel_problems(|name| read(&format!("/proc/sys/{name}")));
     if read("/proc/sys/kernel/apparmor_restrict_unprivileged_userns").trim() == "1"
@@ -47,9 +50,14 @@ pub(super) fn check(needs_nft: bool) -> anyhow::Result<Vec<IdMap>> {
         .ok()
         .flatten()
         .map_or_else(|| uid.to_string(), |user| user.name);
-    let (mut maps, mut options, mut packages) = (Vec::new(), String::new(), Vec::new());
+
+    let uses_nss = has_subid_module(&read("/etc/nsswitch.conf"));
+    let mut maps = Vec::new();
+    let mut options = String::new();
+    let mut packages = Vec::new();
     for (kind, own_id) in [("uid", uid.as_raw()), ("gid", gid.as_raw())] {
-        let text = read(&format!("/etc/sub{kind}"));
+        let from_nss = if uses_nss { getsubids(kind, &name) } else { None };
+        let text = from_nss.unwrap_or_else(|| read(&format!("/etc/sub{kind}")));
         let lines = map_lines(&text, &[&name, &uid.to_string()], own_id);
         if lines.last().is_none_or(|[first, _, count]| first + count <= IDS_MIN) {
             let first = first_free_id(&text);
@@ -57,29 +65,70 @@ pub(super) fn check(needs_nft: bool) -> anyhow::Result<Vec<IdMap>> {
         }
         match which(&format!("new{kind}map")) {
             Some(program) => maps.push(IdMap { program, lines }),
-            None => packages = vec!["uidmap"],
+            None => packages = vec![Package::Uidmap],
         }
     }
-    if !options.is_empty() {
+
+    if !options.is_empty() && uses_nss {
+        problems.push(format!(
+            "User {name} needs {IDS_MIN} subordinate IDs from the subid service in /etc/nsswitch.conf. Ask its \
+             administrator for them, and check that this command is installed and lists them:\n    getsubids {name}"
+        ));
+    } else if !options.is_empty() {
         problems.push(format!(
             "User {name} needs {IDS_MIN} subordinate IDs in /etc/subuid and /etc/subgid. Add them:\n    sudo usermod{options} {name}"
         ));
     }
-    if needs_nft && which("nft").is_none() {
-        packages.push("nftables");
+
+    let lacks_nft = is_for_cluster && which("nft").is_none();
+    if lacks_nft {
+        packages.push(Package::Nftables);
     }
     if !packages.is_empty() {
         problems.push(format!(
-            "Required packages are missing. On Debian and Ubuntu, install them with:\n    sudo apt-get install {}",
-            packages.join(" ")
+            "Required packages are missing. Install them:\n    {}",
+            install_command(&packages)
         ));
     }
+    if is_for_cluster {
+        problems.extend(confinement::proc_problem().map(str::to_owned));
+    }
+
     ensure!(
         problems.is_empty(),
-        "this machine is not set up for containers without root:\n  {}\nAlternatively, run this command as root.",
-        problems.join("\n  ")
+        "this machine is not set up for containers without root:\n  {}{}",
+        problems.join("\n  "),
+        // Root needs nft too.
+        if lacks_nft { "" } else { confinement::root_advice() }
     );
     Ok(maps)
+}
+
+/// Returns whether subordinate IDs come from an NSS module, such as SSSD's. `Spec:` subuid(5).
+fn has_subid_module(nsswitch: &str) -> bool {
+    nsswitch
+        .lines()
+        .find_map(|line| line.strip_prefix("subid:")?.split_whitespace().next())
+        .is_some_and(|source| source != "files")
+}
+
+/// Returns the user's ranges in the format of `/etc/subuid`, or `None` if `getsubids` is missing or finds none.
+fn getsubids(kind: &str, user: &str) -> Option<String> {
+    let mut command = Command::new(which("getsubids")?);
+    command.args((kind == "gid").then_some("-g")).arg(user);
+
+    let output = command.output().ok().filter(|output| output.status.success())?;
+    Some(to_subid_file(&String::from_utf8_lossy(&output.stdout), user))
+}
+
+/// Converts lines of the form `INDEX: USER FIRST COUNT`. The user's name may contain spaces.
+fn to_subid_file(listing: &str, user: &str) -> String {
+    let convert = |line: &str| {
+        let (rest, count) = line.rsplit_once(' ')?;
+        let (_, first) = rest.rsplit_once(' ')?;
+        Some(format!("{user}:{first}:{count}\n"))
+    };
+    listing.lines().filter_map(convert).collect()
 }
 
 /// Checks the kernel's version and settings. `sysctl` reads a file below `/proc/sys`.
@@ -192,5 +241,14 @@ mod tests {
         let found = problems("5.4.0\n", "0\n");
         assert!(found[0].starts_with("Linux 5.4.0 cannot"), "{found:?}");
         assert!(found[1].ends_with("user.max_user_namespaces=16384"), "{found:?}");
+    }
+
+    #[test]
+    fn ranges_of_an_nss_module_are_read_from_getsubids() {
+        assert!(has_subid_module("passwd: files\nsubid:\tsss\n"));
+        assert!(!has_subid_module("passwd: sss\n#subid: sss\nsubid: files\n"));
+
+        let text = to_subid_file("0: ann lee 2147483648 65536\n1: ann lee 5000 10\n", "ann lee");
+        assert_eq!(text, "ann lee:2147483648:65536\nann lee:5000:10\n");
     }
 }

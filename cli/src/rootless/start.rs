@@ -12,7 +12,7 @@ use trierarch_runtime::private;
 use super::directory::{HolderDir, LOG, RECORD};
 use super::holder::MAP_REQUEST;
 use super::requirements::IdMap;
-use super::{DATA_DIR_VARIABLE, NETWORK_VARIABLE, cgroup};
+use super::{DATA_DIR_VARIABLE, NETWORK_VARIABLE, cgroup, confinement};
 
 /// The package's hard link to `/usr/bin/trierarch`. Its AppArmor profile attaches only to this path, so that root's
 /// processes stay unconfined. AppArmor restricts the creation of a user namespace, but not joining one.
@@ -72,8 +72,10 @@ fn complete_start(mut channel: &UnixStream, pid: u32, directory: &HolderDir, map
                 .with_context(|| format!("cannot run {program}"))?;
             ensure!(
                 output.status.success(),
-                "{program} failed ({}): it needs its setuid bit or file capabilities, and a session that may gain privileges",
-                String::from_utf8_lossy(&output.stderr).trim()
+                "{program} failed ({}): {}",
+                String::from_utf8_lossy(&output.stderr).trim(),
+                confinement::capability_problem()
+                    .unwrap_or("it needs its setuid bit or file capabilities, and a session that may gain privileges")
             );
         }
         channel.write_all(b"\n")?;
@@ -84,9 +86,11 @@ fn complete_start(mut channel: &UnixStream, pid: u32, directory: &HolderDir, map
         // The holder closes the channel just before it prints its error.
         let read_log = || std::fs::read_to_string(directory.entry(LOG)).unwrap_or_default();
         super::poll_until(|| read_log().ends_with('\n'));
+        let remedy = confinement::capability_problem().unwrap_or("Allow them.");
         bail!(
-            "{}\nA security policy or an enclosing container may forbid user namespaces. Allow them, or run this command as root.",
-            read_log().trim().trim_start_matches("error: ")
+            "{}\nA security policy or an enclosing container may forbid user namespaces. {remedy}{}",
+            read_log().trim().trim_start_matches("error: "),
+            confinement::root_advice()
         );
     }
     Ok(private::write(&directory.entry(RECORD), line.as_bytes())?)

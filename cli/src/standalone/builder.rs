@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use trierarch_images::build::{RunStep, RuntimeRunner};
+use trierarch_images::build::{RunRequest, RunStep, RuntimeRunner};
 use trierarch_runtime::{Runtime, RuntimeConfig};
 
 use crate::cluster::cgroup;
@@ -16,6 +16,15 @@ use crate::cluster::shared_folders::is_build_dir;
 pub struct BuildRuntime {
     runtime: Arc<Runtime>,
     dir: PathBuf,
+}
+
+/// Fails every `RUN` instruction with the reason why this machine cannot run it.
+struct RefusingRunner(&'static str);
+
+impl RunStep for RefusingRunner {
+    fn run(&self, _request: &RunRequest, _output: &mut dyn FnMut(&[u8])) -> Result<i32, String> {
+        Err(self.0.to_owned())
+    }
 }
 
 /// Returns the path of the PID file in a build's directory. Other builds use the file to check whether this build is
@@ -120,6 +129,12 @@ impl BuildRuntime {
 
     /// Returns the executor for `RUN` instructions.
     pub fn runner(&self) -> Arc<dyn RunStep> {
+        if crate::rootless::is_inside()
+            && let Some(problem) = crate::rootless::proc_problem()
+        {
+            return Arc::new(RefusingRunner(problem));
+        }
+
         Arc::new(RuntimeRunner::new(Arc::clone(&self.runtime), self.dir.join("output")))
     }
 }

@@ -14,6 +14,8 @@ use trierarch_primitives::atomic_file::{self, Durability, Mode};
 
 use super::options::format_port;
 use super::published::HostSocket;
+use crate::cluster::check::which;
+use crate::rootless::{Package, install_command};
 
 const BRIDGE: &str = "tri-run";
 /// Candidate subnets. The first one that does not conflict with the host's routes is used. Podman and Docker use
@@ -150,6 +152,13 @@ fn is_port_in_use(port: &HostPort) -> bool {
 /// # Errors
 /// Fails if a port is in use or the network cannot be configured. The changes are then rolled back.
 pub async fn join(id: &str, netns: NetnsRef, ports: &[HostPort]) -> anyhow::Result<Ipv4Addr> {
+    if which("nft").is_none() {
+        bail!(
+            "the container network needs the program nft: use --network none, or run {}",
+            install_command(&[Package::Nftables])
+        );
+    }
+
     let mut locked = LockedAllocations::open(Path::new(STATE_DIR))?;
     for port in ports {
         if let Some(holder) = locked.allocations.port_owner(port) {
@@ -210,8 +219,16 @@ pub async fn join(id: &str, netns: NetnsRef, ports: &[HostPort]) -> anyhow::Resu
             .context("cannot connect the container to its network")
     };
     if let Err(error) = setup.await {
-        drop(locked);
-        leave(id).await?;
+        // The cause, such as a kernel without nf_tables, may also make the rollback fail. The address is released
+        // anyway, because every later command would otherwise repeat the rollback and fail.
+        if let Err(cleanup_error) = disconnect(&mut locked, id).await {
+            tracing::warn!(
+                container = id,
+                error = format!("{cleanup_error:#}"),
+                "Could not roll back the container's network"
+            );
+            locked.save()?;
+        }
         return Err(error);
     }
     Ok(address)
@@ -224,6 +241,10 @@ pub async fn join(id: &str, netns: NetnsRef, ports: &[HostPort]) -> anyhow::Resu
 /// Fails if the network configuration or the state file cannot be changed.
 pub async fn leave(id: &str) -> anyhow::Result<()> {
     let mut locked = LockedAllocations::open(Path::new(STATE_DIR))?;
+    disconnect(&mut locked, id).await
+}
+
+async fn disconnect(locked: &mut LockedAllocations, id: &str) -> anyhow::Result<()> {
     if locked.allocations.containers.remove(id).is_none() {
         return Ok(());
     }
@@ -231,12 +252,11 @@ pub async fn leave(id: &str) -> anyhow::Result<()> {
         .await
         .context("cannot remove the container's network interface")?;
     if locked.allocations.containers.is_empty() {
-        firewall::remove_rules(BRIDGE)
-            .await
-            .context("cannot remove the containers' rules from the host's firewall")?;
-        Bridge::remove(BRIDGE)
-            .await
-            .context("cannot remove the container bridge")?;
+        let rules_removed = firewall::remove_rules(BRIDGE).await;
+        let bridge_removed = Bridge::remove(BRIDGE).await;
+        rules_removed.context("cannot remove the containers' rules from the host's firewall")?;
+        bridge_removed.context("cannot remove the container bridge")?;
+
         std::fs::remove_file(&locked.path).with_context(|| format!("cannot remove {}", locked.path.display()))?;
         return Ok(());
     }

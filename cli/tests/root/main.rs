@@ -5,6 +5,7 @@
 mod data_dir;
 mod package;
 mod registry;
+mod restricted;
 mod run;
 #[path = "../support/mod.rs"]
 mod support;

@@ -466,6 +466,24 @@ impl Links {
         )
     }
 
+    /// Adds a route that rejects all packets to an address. It has no link, so it outlasts every link.
+    pub(crate) fn prohibit(&mut self, address: IpAddr) -> Result<(), NetlinkError> {
+        let mut message = route_message(&Route {
+            destination: Block::host(address),
+            gateway: None,
+            link: 0,
+            onlink: false,
+            source: None,
+        });
+        message.header.kind = RouteType::Prohibit;
+
+        self.netlink.create(
+            &format!("prohibit packets to {address}"),
+            RouteNetlinkMessage::NewRoute(message),
+            NLM_F_REPLACE,
+        )
+    }
+
     /// Removes a route. Succeeds if it is already gone.
     pub(crate) fn delete_route<A: AnyAddress>(&mut self, route: &Route<A>) -> Result<(), NetlinkError> {
         let message = route_message(route);

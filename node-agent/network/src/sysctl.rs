@@ -5,11 +5,18 @@ use std::{fs, io};
 
 /// A setting that could not be written.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot set {path} to {value}")]
+#[error("cannot set {path} to {value}{}", remedy(.source))]
 pub struct SysctlError {
     path: PathBuf,
     value: String,
     source: io::Error,
+}
+
+fn remedy(error: &io::Error) -> &'static str {
+    match error.kind() {
+        io::ErrorKind::ReadOnlyFilesystem => " (/proc/sys must be writable: start this container with --privileged)",
+        _ => "",
+    }
 }
 
 /// Writes `value` unless the sysctl already has it, so that a read-only `/proc/sys` with the right values works.
@@ -57,4 +64,21 @@ pub(crate) fn enable_static_ipv6(link: &str) -> Result<(), SysctlError> {
     ]
     .into_iter()
     .try_for_each(|(name, value)| set(&format!("net/ipv6/conf/{link}/{name}"), value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_only_proc_gets_a_remedy() {
+        let error = |errno| SysctlError {
+            path: "/proc/sys/a".into(),
+            value: "1".to_owned(),
+            source: io::Error::from_raw_os_error(errno),
+        };
+
+        assert!(error(libc::EROFS).to_string().contains("--privileged"));
+        assert_eq!(error(libc::ENOENT).to_string(), "cannot set /proc/sys/a to 1");
+    }
 }

@@ -454,6 +454,15 @@ pub fn set_loopback_up(netns: BorrowedFd<'_>) -> Result<(), NetlinkError> {
     links.set_up(loopback)
 }
 
+/// Internal: makes a network namespace reject the packets that it sends or forwards to `address`. This call blocks.
+///
+/// # Errors
+/// Returns an error if a netlink request fails.
+#[doc(hidden)]
+pub fn prohibit_address(netns: BorrowedFd<'_>, address: IpAddr) -> Result<(), NetlinkError> {
+    Links::inside(netns)?.prohibit(address)
+}
+
 fn table(bridge: &str) -> String {
     format!("trierarch-{bridge}")
 }
