@@ -8,6 +8,13 @@ const COMMIT_DIGITS: usize = 8;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    let note = if is_quick() {
+        " (quick build, not optimised)"
+    } else {
+        ""
+    };
+    println!("cargo::rustc-env=TRIERARCH_BUILD_NOTE={note}");
+
     let number = env!("CARGO_PKG_VERSION");
     match commit() {
         Some(commit) => {
@@ -16,6 +23,12 @@ fn main() {
         }
         None => println!("cargo::rustc-env=TRIERARCH_VERSION={number}"),
     }
+}
+
+/// Cargo passes only the name of the profile that `quick` inherits from, so its settings identify it.
+fn is_quick() -> bool {
+    std::env::var("OPT_LEVEL").is_ok_and(|level| level == "0")
+        && std::env::var_os("CARGO_CFG_DEBUG_ASSERTIONS").is_none()
 }
 
 fn commit() -> Option<String> {

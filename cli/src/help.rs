@@ -68,6 +68,7 @@ pub fn grouped(program: Command) -> Command {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeMap;
     use std::path::Path;
 
     use clap::CommandFactory as _;
@@ -78,9 +79,8 @@ mod tests {
     const INTRODUCTION: &str = "\
 # Command reference
 
-This page shows the `--help` of every command. It is generated from the program: after changing a command, run
-`TRIERARCH_UPDATE_DOCS=1 cargo test --workspace --bin trierarch command_reference`. The subcommands of
-`trierarch kubectl` follow the real kubectl, and `trierarch kubectl COMMAND --help` describes each.
+These pages are generated from the `--help` of every command. The subcommands of `trierarch kubectl` follow the real
+kubectl, and `trierarch kubectl COMMAND --help` describes each.
 ";
 
     /// Hides what depends on the terminal and the environment of the test.
@@ -100,14 +100,14 @@ This page shows the `--help` of every command. It is generated from the program:
         format!("\n{} {name}\n\n```text\n{}\n```\n", "#".repeat(level), help.trim_end())
     }
 
-    fn sections(command: &Command) -> String {
+    fn sections(command: &Command, level: usize) -> String {
         let is_listed =
             |child: &&Command| !child.is_hide_set() && child.get_name() != "help" && command.get_name() != "kubectl";
-        section(command, 3)
+        section(command, level)
             + &command
                 .get_subcommands()
                 .filter(is_listed)
-                .map(sections)
+                .map(|child| sections(child, 2))
                 .collect::<String>()
     }
 
@@ -129,25 +129,32 @@ This page shows the `--help` of every command. It is generated from the program:
     fn the_command_reference_matches_the_program() {
         let mut program = reproducible(grouped(Cli::command()));
         program.build();
-        let mut page = INTRODUCTION.to_owned() + &section(&program, 2);
+        let mut index = INTRODUCTION.to_owned();
+        let mut pages = BTreeMap::new();
         for (subject, names) in GROUPS {
-            page += &format!("\n## {subject}\n");
-            page.extend(
-                names
-                    .iter()
-                    .filter_map(|name| program.find_subcommand(name))
-                    .map(sections),
+            index += &format!("\n## {subject}\n\n| Command | Purpose |\n|---|---|\n");
+            for name in names {
+                let command = program.find_subcommand(name).unwrap();
+                index += &format!("| [`{name}`]({name}.md) | {} |\n", command.get_about().unwrap());
+                pages.insert(format!("{name}.md"), sections(command, 1).trim_start().to_owned());
+            }
+        }
+        pages.insert("README.md".to_owned(), index);
+
+        let package = std::env::var_os("CARGO_MANIFEST_DIR").unwrap();
+        let folder = Path::new(&package).join("../docs/manual/reference/commands");
+        for (name, page) in &pages {
+            let path = folder.join(name);
+            if std::env::var_os("TRIERARCH_UPDATE_DOCS").is_some() {
+                std::fs::write(&path, page).unwrap();
+            }
+            assert!(
+                std::fs::read_to_string(&path).is_ok_and(|stored| stored == *page),
+                "{} is out of date: run this test with TRIERARCH_UPDATE_DOCS=1",
+                path.display()
             );
         }
-        let path = Path::new(&std::env::var_os("CARGO_MANIFEST_DIR").unwrap()).join("../docs/manual/reference/commands/README.md");
-        if std::env::var_os("TRIERARCH_UPDATE_DOCS").is_some() {
-            std::fs::write(&path, &page).unwrap();
-        }
-        let is_current = std::fs::read_to_string(&path).unwrap() == page;
-        assert!(
-            is_current,
-            "{} is out of date: run this test with TRIERARCH_UPDATE_DOCS=1",
-            path.display()
-        );
+        let stored = std::fs::read_dir(&folder).unwrap().count();
+        assert_eq!(stored, pages.len(), "{} has a page without a command", folder.display());
     }
 }

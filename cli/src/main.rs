@@ -16,6 +16,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 use trierarch_allocator as _;
 
+mod build_kind;
 mod cluster;
 mod commands;
 mod data_dir;
@@ -42,7 +43,7 @@ pub const DEFAULT_DATA_DIR: &str = "/var/lib/trierarch";
 #[derive(Parser, Debug)]
 #[command(
     name = "trierarch",
-    version = VERSION,
+    version = build_kind::DESCRIBED_VERSION,
     propagate_version = true,
     arg_required_else_help = true,
     after_help = "\
@@ -204,6 +205,11 @@ enum CliCommand {
     #[command(hide = true)]
     #[command(mut_arg("join", |join| join.required(false)))]
     NodeShutdown(commands::machine::agent::Args),
+    #[command(hide = true)]
+    SimulatedNode {
+        directory: std::path::PathBuf,
+        name: String,
+    },
     #[command(hide = true)]
     NodeIngress { directory: std::path::PathBuf },
     #[command(hide = true)]
@@ -417,6 +423,9 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::Machines(args) => commands::machine::machines::run(&args),
         CliCommand::Leave(args) => commands::machine::leave::run(&args),
         CliCommand::Health(args) => commands::cluster::health::run(&args),
+        CliCommand::SimulatedNode { directory, name } => {
+            invocation::block_on(cluster::simulated::node::run(&directory, &name))
+        }
         CliCommand::Support(args) => commands::cluster::support::run(&args),
         CliCommand::Login(args) => commands::image::login::login(&args),
         CliCommand::Logout(registry) => commands::image::login::logout(&registry),
@@ -448,7 +457,7 @@ fn image(args: commands::image::Args) -> anyhow::Result<()> {
     use commands::image::Action;
     let data_dir = std::path::absolute(&args.data_dir)?;
     match args.action {
-        Action::Build(_) => data_dir::prepare_for_containers(&data_dir)?,
+        Action::Build(_) => data_dir::prepare_for_build(&data_dir)?,
         // these only store archives, which works on any file system; a later command that needs more reports the
         // problem
         Action::Pull(_) | Action::Import { .. } => drop(data_dir::prepare_for_containers(&data_dir)),

@@ -6,7 +6,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use trierarch_api::cluster_network::{ClusterNetwork, overlap};
 use trierarch_network::{Block, Family};
 
-use super::topology::{API_PORT, Host, PREFIX_LENGTH, Topology};
+use super::simulated;
+use super::topology::{API_PORT, Host, PEER_PORT, PREFIX_LENGTH, Topology};
 use crate::machine::networks;
 
 /// Returns the unique local address that is written with the same digits: 10.131.0.21 becomes fd00:10:131:0::21/64.
@@ -52,7 +53,22 @@ impl Topology {
 
     /// Returns the address at which a master serves the API.
     pub fn api_address(&self, master: &Host) -> SocketAddr {
-        (self.primary(master.address), API_PORT).into()
+        let port = if self.is_simulated() {
+            simulated::API_PORT
+        } else {
+            API_PORT
+        };
+        (self.primary(master.address), port).into()
+    }
+
+    /// Returns the address at which a master receives Raft traffic.
+    pub(crate) fn peer_address(&self, master: &Host) -> SocketAddr {
+        let port = if self.is_simulated() {
+            simulated::PEER_PORT
+        } else {
+            PEER_PORT
+        };
+        (self.primary(master.address), port).into()
     }
 
     /// Returns the network of masters and nodes.

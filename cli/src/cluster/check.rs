@@ -7,13 +7,18 @@ use trierarch_api::cluster_network::ClusterNetwork;
 use trierarch_network::surroundings::{self, Conflict};
 use trierarch_network::{Block, Cidr, Family};
 
-use super::requirements;
+use super::{requirements, simulated};
 use crate::cluster::resume::ClusterOverrides;
 use crate::cluster::topology::{NETWORKS, PORTS, PREFIX_LENGTH, Topology};
 use crate::rootless::ports;
 
 /// The minimum free space on the data directory's file system.
 const DISK_FREE_MIN_BYTES: u64 = 512 << 20;
+
+/// This machine lacks something that real nodes need, and simulated ones do not.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub(crate) struct PodsCannotRun(pub(crate) anyhow::Error);
 
 /// Chooses a free network and port for a new cluster, unless the user specified them.
 ///
@@ -47,13 +52,27 @@ pub fn fill_defaults(overrides: &ClusterOverrides) -> anyhow::Result<ClusterOver
 /// # Errors
 /// Returns the first problem found, with advice on how to fix it.
 pub fn check(topology: &Topology) -> anyhow::Result<()> {
-    requirements::check()?;
+    if topology.is_simulated() {
+        requirements::loopback()?;
+        simulated::check(topology)?;
+    } else {
+        requirements::check()
+            .and_then(|()| check_nftables())
+            .map_err(PodsCannotRun)?;
+    }
     if !ports::is_free(topology.port) {
         bail!(
             "port {} on 127.0.0.1 is taken: choose another with --port",
             topology.port
         );
     }
+    if !topology.is_simulated() {
+        check_network(topology)?;
+    }
+    check_disk(topology)
+}
+
+fn check_network(topology: &Topology) -> anyhow::Result<()> {
     let destinations = surroundings::destinations().context("cannot read this machine's routes")?;
     if surroundings::has_link(&topology.bridge).context("cannot list this machine's network interfaces")? {
         bail!(
@@ -70,6 +89,10 @@ pub fn check(topology: &Topology) -> anyhow::Result<()> {
     if topology.settings().has(Family::V6) {
         check_ipv6(topology, &topology.settings())?;
     }
+    Ok(())
+}
+
+fn check_disk(topology: &Topology) -> anyhow::Result<()> {
     // Use the nearest existing ancestor. The data directory is not created yet, so that a failed check leaves nothing
     // behind.
     let existing = topology
@@ -88,7 +111,7 @@ pub fn check(topology: &Topology) -> anyhow::Result<()> {
             DISK_FREE_MIN_BYTES >> 20
         );
     }
-    check_nftables()
+    Ok(())
 }
 
 /// Checks that the host has IPv6, and that it does not already use what it must route to the cluster.
@@ -122,7 +145,10 @@ pub fn check_ipv6(topology: &Topology, network: &ClusterNetwork) -> anyhow::Resu
 pub fn check_nftables() -> anyhow::Result<()> {
     match which("nft") {
         Some(nft) => requirements::nf_tables(&nft),
-        None => bail!("the program nft is missing: install it (Debian: apt-get install nftables)"),
+        None => bail!(
+            "the program nft is missing: install it with {}",
+            crate::rootless::install_command(&[crate::rootless::Package::Nftables])
+        ),
     }
 }
 

@@ -11,6 +11,7 @@ mod processes;
 pub(crate) mod registry_hosting;
 pub(crate) mod requirements;
 pub mod resume;
+pub(crate) mod simulated;
 pub mod topology;
 
 // The folders only group the files. Their modules are used through these paths.

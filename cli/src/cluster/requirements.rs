@@ -27,6 +27,11 @@ pub fn check() -> anyhow::Result<()> {
     }
     cgroup::check()?;
     open_files::check()?;
+    loopback()
+}
+
+/// Checks that the loopback interface is up.
+pub(super) fn loopback() -> anyhow::Result<()> {
     let listener = TcpListener::bind("127.0.0.1:0").context("cannot listen on 127.0.0.1")?;
     if TcpStream::connect_timeout(&listener.local_addr()?, TIMEOUT).is_err() {
         bail!("cannot connect to 127.0.0.1: bring up the loopback interface with ip link set lo up");

@@ -103,6 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(full_tests), ignore = "needs root")]
     fn an_ordinary_directory_is_supported_and_left_clean_as_root() {
         assert!(
             nix::unistd::geteuid().is_root(),
@@ -119,6 +120,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(full_tests), ignore = "needs root")]
     fn an_overlay_needs_another_file_system_as_root() {
         crate::data_dir::test_support::in_a_container(|data_dir| {
             assert_eq!(run(data_dir).expect("writable"), Verdict::NeedsOtherFileSystem);

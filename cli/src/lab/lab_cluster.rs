@@ -14,11 +14,12 @@ use trierarch_client::{Client, Request};
 use trierarch_raft::NodeId;
 use trierarch_raft::experiment::{Fault, TimersChange};
 
+use crate::cluster::check::PodsCannotRun;
 use crate::cluster::masters::{ClusterMasters, Master};
 use crate::cluster::process::{ProcessId, pid_file};
 use crate::cluster::teardown::{RemoveOptions, take_down};
 use crate::cluster::topology::{self, ClusterOptions, Host, Machine, Topology};
-use crate::cluster::{files, parts};
+use crate::cluster::{files, parts, simulated};
 
 /// The timeout of status and control requests to a master.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -57,7 +58,7 @@ impl LabCluster {
         masters: u64,
         snapshot_after_entries: Option<u64>,
     ) -> anyhow::Result<Self> {
-        if !nix::unistd::geteuid().is_root() {
+        if !nix::unistd::geteuid().is_root() && !location.network.is_loopback() {
             bail!(
                 "an experiment on real processes needs root: it creates network namespaces. Try: sudo trierarch raft lab run, or --simulate"
             );
@@ -86,7 +87,10 @@ impl LabCluster {
             ..planned
         };
         clean_directory(&topology.data_dir).await?;
-        crate::cluster::check::check(&topology)?;
+        crate::cluster::check::check(&topology).map_err(|error| match error.is::<PodsCannotRun>() {
+            true => simulated::offer_loopback(&error),
+            false => error,
+        })?;
         files::prepare(&topology)?;
         let reach = ClusterMasters::find(&topology.data_dir).await?;
         let client = |master: &Master| reach.client(master, REQUEST_TIMEOUT);
@@ -116,9 +120,14 @@ impl LabCluster {
 
     async fn bootstrap(&mut self) -> anyhow::Result<()> {
         let topology = self.topology.clone();
-        let bridge = parts::bridge(&topology).await?;
-        for (index, host) in topology.masters.iter().enumerate() {
-            parts::attach(&topology, &bridge, host).await?;
+        if !topology.is_simulated() {
+            let bridge = parts::bridge(&topology).await?;
+            for host in &topology.masters {
+                parts::attach(&topology, &bridge, host).await?;
+            }
+        }
+
+        for index in 0..topology.masters.len() {
             self.start(member_id(index))?;
             // join one at a time, so that m2 gets member ID 2
             self.wait_for_voters(index + 1).await?;
@@ -216,8 +225,7 @@ impl LabCluster {
         if let Some(entries) = self.snapshot_after_entries {
             command.args(["--snapshot-after-entries", &entries.to_string()]);
         }
-        let child = crate::cluster::host::spawn(&self.topology.netns(&host), nix::sched::CloneFlags::empty(), command)
-            .with_context(|| format!("cannot start m{id}"))?;
+        let child = parts::spawn_master(&self.topology, &host, command)?;
         let process = ProcessId::from_pid(child.id()).with_context(|| format!("m{id} exited immediately"))?;
         process.save(&pid_file(&self.topology.run_dir(), &host.name))?;
         self.children.insert(id, child);

@@ -10,7 +10,7 @@ use clap::{Arg, ArgMatches, Command};
 use nix::unistd::{Uid, User, geteuid};
 
 use super::{HOLDER_DIR, Scope, join, requirements};
-use crate::cluster::{kept_volumes, sudo_user};
+use crate::cluster::{kept_volumes, simulated, sudo_user};
 
 const DATA_DIR: &str = "data_dir";
 
@@ -95,6 +95,8 @@ pub(crate) struct Needs {
     may_mean_root_cluster: bool,
     /// Whether the command only reads the images' metadata and blobs, which belong to the directory's owner.
     only_reads_images: bool,
+    /// Whether the command starts a simulated cluster.
+    simulates: bool,
 }
 
 impl Needs {
@@ -111,7 +113,7 @@ impl Needs {
             usage = Some(Usage::Client);
             if lab
                 .subcommand_matches("run")
-                .is_some_and(|run| !is_set(run, "simulate"))
+                .is_some_and(|run| !is_set(run, "simulate") && !is_set(run, "loopback"))
             {
                 (usage, data_dir) = (Some(Usage::Owner(Scope::Network)), super::default_data_dir());
             }
@@ -121,6 +123,7 @@ impl Needs {
             usage,
             may_mean_root_cluster: options.value_source(DATA_DIR) == Some(ValueSource::DefaultValue)
                 && !(is_set(options, "images") && data_dir.exists()),
+            simulates: is_set(options, "simulate"),
             only_reads_images: matches!(
                 (command, options.subcommand_name()),
                 ("images" | "history" | "push", _) | ("image", Some("export"))
@@ -149,16 +152,41 @@ impl Needs {
                 );
             }
         } else if let Some(scope) = self.scope()? {
-            if self.command == "up" {
-                requirements::check(true)?;
-            }
-            // An existing image store stays readable on a machine that is not set up for containers without root.
-            if self.only_reads_images && self.data_dir.join("images").exists() && requirements::check(false).is_err() {
-                return Ok(());
-            }
-            join::run_inside(&self.data_dir, scope, starts_containers)?;
+            self.join(scope, starts_containers)?;
         }
         Ok(())
+    }
+
+    /// Joins the namespaces for an ordinary user, unless the command works without them.
+    fn join(&self, scope: Scope, starts_containers: bool) -> anyhow::Result<()> {
+        let data_dir = &self.data_dir;
+        let is_up = self.command == "up";
+        let is_simulated = matches!(crate::cluster::load(data_dir), Ok(Some(cluster)) if cluster.is_simulated());
+        if self.simulates || is_simulated && (is_up || self.usage == Some(Usage::Operator)) {
+            return Ok(());
+        }
+        // An existing image store stays readable on a machine that is not set up for containers without root.
+        if self.only_reads_images && data_dir.join("images").exists() && requirements::check(false).is_err() {
+            return Ok(());
+        }
+        if is_up {
+            requirements::check(true).map_err(|cause| simulated::offer(cause, data_dir))?;
+        }
+
+        let scope = if is_simulated && self.usage == Some(Usage::Teardown) {
+            Scope::Files
+        } else {
+            scope
+        };
+        let Err(cause) = join::run_inside(data_dir, scope, starts_containers);
+        let has_real_nodes = !is_simulated && (super::has_cluster(data_dir) || kept_volumes::are_kept(data_dir));
+        match self.usage {
+            // Only unpacked images would need the namespaces.
+            Some(Usage::Teardown) if !has_real_nodes => Ok(()),
+            Some(Usage::Owner(_)) if is_up => Err(simulated::offer(cause, data_dir)),
+            Some(Usage::Owner(_)) if self.command == "raft" => Err(simulated::offer_loopback(&cause)),
+            _ => Err(cause),
+        }
     }
 
     /// Returns the namespaces that the command joins for an ordinary user.

@@ -6,5 +6,6 @@ mod auditing;
 mod envtest;
 mod experiments;
 mod operations;
+mod simulated;
 #[path = "../support/mod.rs"]
 mod support;

@@ -13,7 +13,7 @@ fn on_new_host(script: &str) {
         .env("PROGRAM", env!("CARGO_BIN_EXE_trierarch"))
         .env(
             "AS_USER",
-            concat!(env!("CARGO_MANIFEST_DIR"), "/../integration/as-user"),
+            std::env::var("CARGO_MANIFEST_DIR").unwrap() + "/../integration/as-user",
         )
         .output()
         .unwrap();
@@ -169,6 +169,23 @@ fn a_build_without_mounts_gives_the_same_image() {
             'WORKDIR /srv/gone' >context/Containerfile
         expected=$(privileged build -q -t app context)
         [ "$(confined build -q -t app context)" = "$expected" ]
+        "#,
+    );
+}
+
+#[test]
+fn a_simulated_cluster_is_offered_and_works_where_pods_cannot_run() {
+    on_new_host(
+        r#"
+        without_capabilities() { setpriv --bounding-set=-all env TRIERARCH_DATA_DIR="$place/data" "$PROGRAM" "$@"; }
+        without_ids() { "$AS_USER" --no-subordinate-ids user trierarch "$@"; }
+        for program in without_capabilities without_ids; do
+            refuses 'trierarch up --simulate' $program up
+            $program up --simulate
+            $program raft status
+            $program down --images
+        done
+        has_no_processes
         "#,
     );
 }

@@ -319,6 +319,11 @@ impl<'a> View<'a> {
     }
 
     pub(crate) fn diagnostics_json(&self, pod: &Item) -> &'a Value {
+        // A pod of `up --simulate` has no sockets.
+        if pod.status()["reason"] == "Simulated" {
+            return &Value::Null;
+        }
+
         let path = diagnostics::path(&pod.namespace, &pod.name);
         let query = if pod.is_ready {
             Query::Sockets(path)

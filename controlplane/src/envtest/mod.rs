@@ -2,7 +2,9 @@
 //! only the objects and controllers that kube-apiserver itself has.
 
 mod components;
-mod nodes;
+/// Internal.
+#[doc(hidden)]
+pub mod nodes;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::ops::RangeInclusive;

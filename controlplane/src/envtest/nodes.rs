@@ -7,14 +7,12 @@ use serde_json::{Value, json};
 use trierarch_api::pod_resources::is_sidecar;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{ObjectKey, Snapshot, Subresource};
+use trierarch_apiserver::proxy::agent::SIMULATED_LABEL as LABEL;
 use trierarch_controllers::resources::{NODES, PODS};
 use trierarch_controllers::{Action, Context, Controller, PatchKind, Plan};
 
-/// The label of the nodes whose pods are simulated.
-const LABEL: &str = "trierarch.io/simulated";
-
 /// Builds a ready Node. It has no address, so the API server never tries to connect to it.
-pub(super) fn node(name: &str, now: Timestamp) -> Value {
+pub fn node(name: &str, now: Timestamp) -> Value {
     let resources = json!({"cpu": "64", "memory": "256Gi", "ephemeral-storage": "1Ti", "pods": "1000"});
     json!({
         "apiVersion": "v1", "kind": "Node",
@@ -34,7 +32,7 @@ fn items(list: &Value) -> impl Iterator<Item = &Value> {
 }
 
 /// Returns the strategic merge patch that a pod's status needs. What a test writes to a running pod's status is kept.
-fn next_status(pod: &Value, revision: u64, now: Timestamp) -> Option<Value> {
+pub fn next_status(pod: &Value, revision: u64, now: Timestamp) -> Option<Value> {
     let (spec, time) = (&pod["spec"], format!("{now:.0}"));
     let holds =
         |name: &str| items(&pod["status"]["conditions"]).any(|one| one["type"] == name && one["status"] == "True");

@@ -1,4 +1,4 @@
-//! Gives the tasks of the supervisor a client with the current credentials of the administrator.
+//! Gives the tasks of the supervisor, and simulated nodes, a client with the current credentials of the administrator.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +10,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Waits until the kubeconfig is usable. Returns its client, and a future that completes when the file changes, as it
 /// does when the old credentials are revoked.
-pub(super) async fn connect(path: &Path) -> (Client, impl Future<Output = ()>) {
+pub(crate) async fn connect(path: &Path, user_agent: &str) -> (Client, impl Future<Output = ()>) {
     loop {
         let content = std::fs::read(path).ok();
         let file_changed = async move {
@@ -18,7 +18,7 @@ pub(super) async fn connect(path: &Path) -> (Client, impl Future<Output = ()>) {
                 tokio::time::sleep(CHECK_INTERVAL).await;
             }
         };
-        match kubeconfig::client(&[path.to_owned()], None, "trierarch-supervisor") {
+        match kubeconfig::client(&[path.to_owned()], None, user_agent) {
             Ok((client, _)) => return (client, file_changed),
             Err(_not_written_yet) => tokio::time::sleep(RETRY_DELAY).await,
         }

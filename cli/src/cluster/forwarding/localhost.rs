@@ -73,7 +73,7 @@ fn ports(object: &Value) -> Vec<(u16, Target)> {
 pub async fn forward_ports(topology: Topology) {
     let (path, mut listeners) = (topology.kubeconfig(), Listeners::new());
     loop {
-        let (client, file_changed) = super::admin_client::connect(&path).await;
+        let (client, file_changed) = super::admin_client::connect(&path, "trierarch-supervisor").await;
         tokio::select! {
             () = update_listeners(&topology, client, &mut listeners) => {}
             () = file_changed => {}

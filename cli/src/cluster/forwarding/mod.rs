@@ -1,6 +1,6 @@
 //! Forwards connections between the host and a local cluster.
 
-mod admin_client;
+pub(super) mod admin_client;
 pub mod forward;
 pub mod localhost;
 pub mod loopback_proxy;

@@ -18,7 +18,7 @@ use crate::cluster::topology::Topology;
 pub async fn follow(topology: Topology, bridge: Bridge, settings: watch::Sender<ClusterNetwork>) {
     let kubeconfig = topology.kubeconfig();
     loop {
-        let (client, file_changed) = admin_client::connect(&kubeconfig).await;
+        let (client, file_changed) = admin_client::connect(&kubeconfig, "trierarch-supervisor").await;
         tokio::select! {
             () = read_settings(&client, &settings) => {}
             () = route_pods(&topology, &bridge, &client, settings.subscribe()) => {}

@@ -1,19 +1,21 @@
 //! Sets up the components of a local cluster: the network of each master and node, and the command lines of their
 //! processes.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::{Child, Command, Stdio};
 
 use anyhow::Context as _;
+use nix::sched::CloneFlags;
 use trierarch_controlplane::identity::pki;
 use trierarch_controlplane::join::membership_path;
 use trierarch_network::bridge::{Attachment, Bridge, add_ipv6_address};
 use trierarch_network::{Cidr, Family, NetnsRef, netns, resolv};
 
 use crate::cluster::addresses::ipv6;
-use crate::cluster::topology::{Host, PEER_PORT, PREFIX_LENGTH, Topology};
+use crate::cluster::host;
+use crate::cluster::topology::{Host, PREFIX_LENGTH, Topology};
 use crate::machine::networks::{self, InitialSettings};
 
 /// The path of the host's resolver configuration.
@@ -54,7 +56,7 @@ pub fn write_resolver(topology: &Topology, host: &Host) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// Fails if the file cannot be written.
-pub fn master_resolver(topology: &Topology) -> anyhow::Result<Option<PathBuf>> {
+fn master_resolver(topology: &Topology) -> anyhow::Result<Option<PathBuf>> {
     let is_loopback = |server: &String| server.parse::<IpAddr>().is_ok_and(|address| address.is_loopback());
     if topology.server_args.is_empty() || !host_resolver().nameservers.iter().any(is_loopback) {
         return Ok(None);
@@ -171,7 +173,7 @@ pub fn master(topology: &Topology, host: &Host, program: &Path) -> anyhow::Resul
         .arg("--images-dir")
         .arg(topology.images_dir())
         .args(["--listen", &api.to_string()])
-        .args(["--peer-listen", &SocketAddr::new(api.ip(), PEER_PORT).to_string()])
+        .args(["--peer-listen", &topology.peer_address(host).to_string()])
         .args([
             "--san",
             "127.0.0.1",
@@ -205,6 +207,28 @@ pub fn master(topology: &Topology, host: &Host, program: &Path) -> anyhow::Resul
         ),
     };
     Ok(command)
+}
+
+/// Starts the command of a master in that master's network.
+pub(crate) fn spawn_master(topology: &Topology, host: &Host, mut command: Command) -> anyhow::Result<Child> {
+    let child = if topology.is_simulated() {
+        command.spawn()
+    } else if let Some(resolv_conf) = master_resolver(topology)? {
+        host::spawn_with_resolver(&topology.netns(host), &resolv_conf, command)
+    } else {
+        host::spawn(&topology.netns(host), CloneFlags::empty(), command)
+    };
+    child.with_context(|| format!("cannot start master {}", host.name))
+}
+
+/// Starts the process of a simulated node.
+pub(crate) fn spawn_simulated_node(topology: &Topology, host: &Host, program: &Path) -> anyhow::Result<Child> {
+    command(topology, &host.name, program)?
+        .arg("simulated-node")
+        .arg(&topology.data_dir)
+        .arg(&host.name)
+        .spawn()
+        .with_context(|| format!("cannot start node {}", host.name))
 }
 
 /// Returns the command that starts a node's first process, which runs its agent.
@@ -243,6 +267,15 @@ pub fn node(topology: &Topology, host: &Host, program: &Path) -> anyhow::Result<
         command.args(["--join", &server]);
     }
     Ok(command)
+}
+
+/// Thaws the cgroups of the nodes, so that their killed processes can exit.
+pub(crate) fn thaw_nodes(topology: &Topology) {
+    if !topology.is_simulated() {
+        for node in &topology.nodes {
+            crate::cluster::cgroup::thaw(&topology.node_cgroup(node));
+        }
+    }
 }
 
 /// Returns `GLIBC_TUNABLES` for a master. The user's own settings come last, so that they take precedence.

@@ -83,9 +83,7 @@ async fn kill_orphans(topology: &Topology) {
     for process in &orphans {
         process.signal(Signal::SIGKILL);
     }
-    for node in &topology.nodes {
-        crate::cluster::cgroup::thaw(&topology.node_cgroup(node));
-    }
+    crate::cluster::parts::thaw_nodes(topology);
     for process in &orphans {
         process.wait_for_exit().await;
     }

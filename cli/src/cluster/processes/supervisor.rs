@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use futures::future::OptionFuture;
-use nix::sched::CloneFlags;
 use nix::sys::signal::Signal;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
@@ -272,6 +271,32 @@ impl Supervisor {
                 topology.port
             )
         })?;
+        let ca_pem = std::fs::read_to_string(topology.data_dir.join("authority.pem"))
+            .context("cannot read the cluster's CA certificate")?;
+        let tls = trierarch_client::tls::config(&ca_pem, None)?;
+        let masters: Vec<_> = topology
+            .masters
+            .iter()
+            .map(|host| Master {
+                address: topology.api_address(host),
+                handover: topology.handover_socket(host),
+            })
+            .collect();
+        if topology.is_simulated() {
+            topology.active_masters().try_for_each(|host| self.start_master(host))?;
+            topology.nodes.iter().try_for_each(|host| self.start_node(host))?;
+            self.listen()?;
+            let listeners = listeners.into_iter().map(|listener| {
+                listener.set_nonblocking(true)?;
+                tokio::net::TcpListener::from_std(listener)
+            });
+            return Ok(Forwarder::start(
+                listeners.collect::<Result<_, _>>()?,
+                &masters,
+                Arc::new(tls),
+            ));
+        }
+
         let bridge = parts::bridge(&topology).await?;
         let bridge_netns = NetnsRef::Path(topology.bridge_netns()).open()?;
         for host in topology.masters.iter().chain(&topology.nodes) {
@@ -308,17 +333,6 @@ impl Supervisor {
             self.network_tasks
                 .spawn(crate::cluster::localhost::forward_ports(topology.clone()));
         }
-        let ca_pem = std::fs::read_to_string(topology.data_dir.join("authority.pem"))
-            .context("cannot read the cluster's CA certificate")?;
-        let tls = trierarch_client::tls::config(&ca_pem, None)?;
-        let masters: Vec<_> = topology
-            .masters
-            .iter()
-            .map(|host| Master {
-                address: topology.api_address(host),
-                handover: topology.handover_socket(host),
-            })
-            .collect();
         Forwarder::start_inside(&bridge_netns, listeners, &masters, Arc::new(tls))
             .context("cannot start the forwarder to the masters")
     }
@@ -375,17 +389,18 @@ impl Supervisor {
     fn start_master(&mut self, host: &Host) -> anyhow::Result<()> {
         let topology = &self.topology;
         let command = parts::master(topology, host, &self.program)?;
-        let child = match parts::master_resolver(topology)? {
-            Some(resolv_conf) => host::spawn_with_resolver(&topology.netns(host), &resolv_conf, command),
-            None => host::spawn(&topology.netns(host), CloneFlags::empty(), command),
-        }
-        .with_context(|| format!("cannot start master {}", host.name))?;
+        let child = parts::spawn_master(topology, host, command)?;
         self.starts.entry(host.name.clone()).or_insert((Instant::now(), 0)).0 = Instant::now();
         self.watch(&host.name.clone(), child)
     }
 
     fn start_node(&mut self, host: &Host) -> anyhow::Result<()> {
         let topology = &self.topology;
+        if topology.is_simulated() {
+            let child = parts::spawn_simulated_node(topology, host, &self.program)?;
+            return self.watch(&host.name, child);
+        }
+
         let path = topology.node_cgroup(host);
         cgroup::create(&path, topology.node_cpu_millis, topology.node_memory_bytes)?;
         let node_dir = topology.node_dir(host);
@@ -515,7 +530,7 @@ impl Supervisor {
             .topology
             .nodes
             .iter()
-            .filter(|host| self.running.contains_key(&host.name));
+            .filter(|host| self.running.contains_key(&host.name) && !self.topology.is_simulated());
         self.shutdown
             .get_or_insert_with(|| PodShutdown::begin(&self.topology, nodes, limit));
     }
@@ -593,6 +608,10 @@ impl Supervisor {
             .copied()
             .with_context(|| format!("node {name} is not running"))?;
         process.signal(Signal::SIGKILL);
+        if self.topology.is_simulated() {
+            process.wait_for_exit().await;
+            return Ok(());
+        }
         cgroup::thaw(&self.topology.node_cgroup(&host));
         process.wait_for_exit().await;
         cgroup::remove(&self.topology.node_cgroup(&host), STOP_TIMEOUT).await
@@ -716,9 +735,7 @@ impl Supervisor {
                 masters.await;
             }
         }
-        for node in &self.topology.nodes {
-            cgroup::thaw(&self.topology.node_cgroup(node));
-        }
+        parts::thaw_nodes(&self.topology);
         for process in self.running.values() {
             process.wait_for_exit().await;
         }
@@ -758,6 +775,11 @@ async fn handle_connection(stream: UnixStream, events: mpsc::Sender<Event>) {
 /// # Errors
 /// Returns one error that lists everything that could not be removed.
 pub async fn remove(topology: &Topology) -> anyhow::Result<()> {
+    // The links and cgroups with its name would belong to another cluster.
+    if topology.is_simulated() {
+        return crate::cluster::teardown::remove(&topology.run_dir());
+    }
+
     let mut failures = Vec::new();
     let mut record_failure = |resource: String, outcome: anyhow::Result<()>| {
         if let Err(error) = outcome {

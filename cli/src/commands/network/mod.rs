@@ -55,6 +55,13 @@ enum Switch {
 /// Fails if no master is reachable, a master rejects the change, or the nodes do not apply it in time.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let data_dir = std::path::absolute(&args.data_dir)?;
+    let is_simulated = matches!(crate::cluster::load(&data_dir), Ok(Some(local)) if local.is_simulated());
+    anyhow::ensure!(
+        !is_simulated,
+        "the cluster in {} has simulated nodes, which have no pod network",
+        data_dir.display()
+    );
+
     crate::invocation::block_on(async {
         let (client, _) = super::cluster::user::connect_as(&data_dir, "trierarch-network")?;
         match &args.action {

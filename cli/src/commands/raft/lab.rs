@@ -15,6 +15,7 @@ use crate::lab::{processes, simulated};
 
 /// The exit code for an experiment that ran to completion but had a prediction that did not hold.
 const EXIT_PREDICTION_FAILED: u8 = 3;
+const LOOPBACK_NETWORK: Ipv4Addr = Ipv4Addr::new(127, 151, 0, 0);
 
 /// Subcommands of `raft lab`.
 #[derive(clap::Subcommand, Debug)]
@@ -48,6 +49,9 @@ pub struct RunArgs {
     /// Run in the simulator instead of with real processes
     #[arg(long)]
     pub simulate: bool,
+    /// Run the real masters on loopback addresses instead of in network namespaces, so that no privileges are needed
+    #[arg(long, conflicts_with_all = ["simulate", "network"])]
+    pub loopback: bool,
     /// Random seed for the simulator; the same seed gives the same report
     #[arg(long, default_value_t = 1, requires = "simulate")]
     pub seed: u64,
@@ -115,7 +119,7 @@ fn run_experiment(args: &RunArgs) -> anyhow::Result<()> {
         let location = processes::LabLocation {
             name: args.name.clone(),
             data_dir,
-            network: args.network,
+            network: if args.loopback { LOOPBACK_NETWORK } else { args.network },
         };
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)

@@ -32,6 +32,7 @@ fn unmount(mount_point: &Path) {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn the_image_supports_containers_and_keeps_data_across_remounts_as_root() {
     in_a_container(|data_dir| {
         ensure_container_storage(data_dir, &PARTS).expect("a file system of its own");
@@ -62,6 +63,7 @@ fn the_image_supports_containers_and_keeps_data_across_remounts_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn a_busy_image_stays_mounted_as_root() {
     in_a_container(|data_dir| {
         ensure_container_storage(data_dir, &PARTS).expect("a file system of its own");
@@ -101,6 +103,7 @@ fn a_busy_image_stays_mounted_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn existing_files_are_moved_into_the_image_as_root() {
     in_a_container(|data_dir| {
         let images = data_dir.join("images");
@@ -146,6 +149,7 @@ fn existing_files_are_moved_into_the_image_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn synced_data_survives_a_power_failure_as_root() {
     const CAPACITY_BYTES: u64 = 1300 << 20;
     in_a_container(|data_dir| {
@@ -189,6 +193,7 @@ fn synced_data_survives_a_power_failure_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn separately_mounted_directories_need_no_image_as_root() {
     in_a_container(|data_dir| {
         for part in PARTS {
@@ -208,6 +213,7 @@ fn separately_mounted_directories_need_no_image_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn a_mounted_directory_can_be_renamed_as_root() {
     in_a_container(|data_dir| {
         assert!(!rename(data_dir, "nodes", "aside-1-nodes").expect("no image exists yet"));

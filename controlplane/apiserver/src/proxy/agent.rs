@@ -31,6 +31,10 @@ const BUFFER_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of an agent's error body that is passed to the client.
 const ERROR_BODY_BYTES_MAX: usize = 4096;
 
+/// Internal: the label of a node that has no agent, and whose pods are simulated.
+#[doc(hidden)]
+pub const SIMULATED_LABEL: &str = "trierarch.io/simulated";
+
 /// A connection to an agent.
 pub type AgentStream = TlsStream<TcpStream>;
 
@@ -60,6 +64,9 @@ pub fn endpoint(snapshot: &StoreSnapshot, node: &str) -> Result<Endpoint, ApiErr
         .get(&NODES, "", node)
         .ok_or_else(|| ApiError::not_found(&NODES, node))?;
     endpoint_of(&object).ok_or_else(|| {
+        if object.labels.contains_key(SIMULATED_LABEL) {
+            return ApiError::internal(format!("node {node:?} is simulated, so no containers run on it"));
+        }
         ApiError::internal(format!(
             "no preferred addresses found; known addresses: [] (node {node:?})"
         ))

@@ -108,7 +108,9 @@ fn local(data_dir: &Path) -> Local {
             .checks
             .push(supervisor.for_subject("supervisor of the local cluster"));
         local.checks.extend(disk(data_dir));
-        local.checks.extend(kernel::memory_controller());
+        local
+            .checks
+            .extend(kernel::memory_controller().filter(|_| !topology.is_simulated()));
     }
     local
 }

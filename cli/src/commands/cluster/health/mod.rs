@@ -25,6 +25,7 @@ pub struct Args {
 
 /// Prints a warning for each limit that is nearly reached. Called before a server or agent starts.
 pub fn warn(instance: &crate::machine::Instance) {
+    crate::build_kind::warn_if_quick();
     for check in gather::limits(instance)
         .iter()
         .filter(|check| check.outcome != Outcome::Good)

@@ -8,11 +8,12 @@ use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, bail, ensure};
 use damage::Damage;
 use ready::StartTime;
 use trierarch_network::{Family, wireguard};
 
+use crate::cluster::check::PodsCannotRun;
 use crate::cluster::experiment::{is_experiment, remove_experiment};
 use crate::cluster::lock::DataDirLock;
 use crate::cluster::network_options::NetworkOptions;
@@ -22,7 +23,7 @@ use crate::cluster::sudo_user::SudoUser;
 use crate::cluster::supervisor::{self, CONTAINER_GRACE_PERIOD, SupervisorCommand};
 use crate::cluster::teardown::RemoveOptions;
 use crate::cluster::topology::{Machine, Topology};
-use crate::cluster::{aside, data_dir_option, files, kept_volumes, lock, stop};
+use crate::cluster::{aside, data_dir_option, files, kept_volumes, lock, simulated, stop};
 use crate::machine::address_range::RangeOption;
 use crate::machine::api_address::ApiAddressOption;
 use crate::quantity;
@@ -34,6 +35,7 @@ Examples:
   trierarch up                          three masters and two nodes
   trierarch up --masters 1 --nodes 1    the smallest cluster
   trierarch up --dual-stack             IPv4 and IPv6
+  trierarch up --simulate               real masters and simulated nodes, for where containers cannot run
   trierarch up --name test --data-dir /tmp/test --network 10.132.0.0/24 --port 7443
                                         a second cluster beside the first
 
@@ -52,6 +54,10 @@ pub struct Args {
     /// Number of nodes [default: 2]
     #[arg(long)]
     pub nodes: Option<u8>,
+    /// Run the masters on loopback and simulate the nodes, so that no privileges are needed. Pods are scheduled and
+    /// reported as ready, but nothing runs in them
+    #[arg(long)]
+    pub simulate: bool,
     /// Network of masters and nodes, a /24 [default: 10.131.0.0, or another one that is free]
     #[arg(long, value_parser = parse_network)]
     pub network: Option<Ipv4Addr>,
@@ -120,6 +126,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
                     .collect()
             }),
         },
+        simulate: args.simulate,
         range: args.range.clone(),
         api: args.api,
         machine: host_capacity()?,
@@ -137,6 +144,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
                 quarantine_cluster(&data_dir, &error)?;
                 start.attempt(&data_dir, &mut dir_lock).await
             }
+            Err(error) if error.is::<PodsCannotRun>() && !args.simulate => Err(simulated::offer(error, &data_dir)),
             outcome => outcome,
         }?;
         match kept_volumes::restore(&topology).await {
@@ -216,6 +224,7 @@ fn quarantine_cluster(data_dir: &Path, error: &anyhow::Error) -> anyhow::Result<
 /// The parameters of one `up` invocation.
 struct Start {
     overrides: ClusterOverrides,
+    simulate: bool,
     range: RangeOption,
     api: ApiAddressOption,
     machine: Machine,
@@ -224,14 +233,36 @@ struct Start {
 }
 
 impl Start {
+    /// Returns the cluster to start. An existing cluster stays real or simulated.
+    fn plan(&self, data_dir: &Path, existing: Option<&Topology>) -> anyhow::Result<Topology> {
+        if let Some(previous) = existing {
+            ensure!(
+                previous.is_simulated() || !self.simulate,
+                "the cluster in {} has real nodes: omit --simulate, or choose another --data-dir",
+                data_dir.display()
+            );
+            return Ok(self.overrides.resume(previous, self.machine)?);
+        }
+
+        let mut overrides = self.overrides.clone();
+        match overrides.network {
+            None if self.simulate => overrides.network = Some(simulated::free_network()?),
+            Some(network) if self.simulate && !network.is_loopback() => {
+                bail!("--simulate needs a loopback network, such as 127.131.0.0, instead of {network}")
+            }
+            Some(network) if !self.simulate && network.is_loopback() => {
+                bail!("{network} is a loopback network: add --simulate, or choose another --network")
+            }
+            _ => {}
+        }
+        Ok(crate::cluster::check::fill_defaults(&overrides)?.new_cluster(data_dir, self.machine)?)
+    }
+
     /// Starts the cluster in `data_dir`, creating it if necessary, and returns when it is ready. `dir_lock` keeps other
     /// commands out of the directory.
     async fn attempt(&self, data_dir: &Path, dir_lock: &mut Option<DataDirLock>) -> anyhow::Result<Topology> {
         let existing = load_stopped_cluster(data_dir).await?;
-        let mut topology = match &existing {
-            Some(previous) => self.overrides.resume(previous, self.machine)?,
-            None => crate::cluster::check::fill_defaults(&self.overrides)?.new_cluster(data_dir, self.machine)?,
-        };
+        let mut topology = self.plan(data_dir, existing.as_ref())?;
         crate::rootless::ports::assign(&mut topology, existing.as_ref(), self.overrides.port.is_some());
         self.range.check(&topology)?;
         self.api.apply(&mut topology)?;
@@ -248,10 +279,14 @@ impl Start {
             damage::check_masters(resumed)?;
         }
         crate::cluster::check::check(&topology)?;
-        if let Some(check) = super::health::memory_controller() {
-            eprintln!("{check}");
+        if topology.is_simulated() {
+            crate::data_dir::prepare(data_dir)?;
+        } else {
+            if let Some(check) = super::health::memory_controller() {
+                eprintln!("{check}");
+            }
+            crate::data_dir::prepare_for_containers(data_dir).map_err(PodsCannotRun)?;
         }
-        crate::data_dir::prepare_for_containers(data_dir)?;
         if dir_lock.is_none() {
             *dir_lock = lock::acquire(data_dir)?;
             if crate::cluster::load(data_dir)?.is_some() {
@@ -406,15 +441,28 @@ fn print_summary(topology: &Topology, kubeconfig: &Path, started: Instant) {
     let nodes: Vec<String> = topology
         .nodes
         .iter()
-        .map(|host| format!("{} {}", host.name, topology.addresses(host).join(" ")))
+        .map(|host| match topology.is_simulated() {
+            true => format!("{} simulated", host.name),
+            false => format!("{} {}", host.name, topology.addresses(host).join(" ")),
+        })
         .collect();
+    let (traffic, deploy) = match topology.is_simulated() {
+        true => (
+            "pods        are scheduled and show the status Simulated, but nothing runs in them".to_owned(),
+            "kubectl create deployment web --image=web --replicas=3",
+        ),
+        false => (
+            format!("Ingresses   {}", describe_local_ports(topology)),
+            "demo                        writes a sample application and shows how to deploy it",
+        ),
+    };
     println!(
         "Cluster {:?} is up after {:.1} s.
 
   masters     {}
   nodes       {}   ({} CPU, {} MiB each){network}
   API         https://127.0.0.1:{} forwards to the running masters
-  Ingresses   {ingresses}
+  {traffic}
   kubeconfig  {}
   logs        {}
 
@@ -422,7 +470,7 @@ Next:
 {remember}  export KUBECONFIG=$({program} kubeconfig)
   {program} kubectl get nodes -o wide
   {program} ui                          opens the web UI
-  {program} demo                        writes a sample application and shows how to deploy it
+  {program} {deploy}
   {program} raft status
   {program} stop                        stops the cluster and keeps its data; up resumes it
   {program} down                        removes the cluster",
@@ -436,7 +484,6 @@ Next:
         kubeconfig.display(),
         topology.data_dir.join("log").display(),
         network = describe_network(topology),
-        ingresses = describe_local_ports(topology),
         program = crate::invocation::program(),
         remember = match topology.data_dir == crate::rootless::default_data_dir() {
             true => String::new(),

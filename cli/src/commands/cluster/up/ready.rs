@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::io::{IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, bail};
+use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
 use serde_json::Value;
 use trierarch_client::{Client, Request, kubeconfig};
 use trierarch_controlplane::join::load_membership;
 
 use super::now;
+use crate::cluster::check::PodsCannotRun;
 use crate::cluster::data_dir_option;
 use crate::cluster::masters::ClusterMasters;
 use crate::cluster::supervisor::{self, SupervisorCommand};
@@ -135,7 +136,8 @@ pub async fn wait(topology: &Topology, began: StartTime, time_limit: Duration) -
                 } else {
                     ""
                 };
-                bail!("{reason}{hint}; see {}", log.display());
+                let error = anyhow!("{reason}{hint}; see {}", log.display());
+                return Err(PodsCannotRun(error).into());
             }
             let readiness = check_readiness(&client, began.time).await;
             has_served |= readiness.api_ready;
