@@ -1,31 +1,36 @@
-# Functions that install the missing Debian packages for a build, a node or the tests.
+# Functions that install the missing packages for a build, a node or the tests.
 # ./trierarch, ./test and the scripts in integration/ source this file.
 # shellcheck shell=bash
+
+# shellcheck source=integration/host.sh
+. "${BASH_SOURCE[0]%/*}/host.sh"
 
 say() { echo "trierarch: $*" >&2; }
 
 # usage FILE: prints the comment at the top of a script.
 usage() { sed -n '2,/^set/{/^#/s/^# \?//p}' "$1"; }
 
-# install_missing COMMAND:PACKAGE...: installs the packages whose command or file is missing, with one apt-get call.
-install_missing() {
-  local missing=() pair
+# missing_packages COMMAND:PACKAGE...: prints the Debian packages whose command or file is missing.
+missing_packages() {
+  local pair
   for pair in "$@"; do
-    command -v "${pair%%:*}" >/dev/null || [ -x "/usr/sbin/${pair%%:*}" ] || [ -e "${pair%%:*}" ] || missing+=("${pair#*:}")
+    PATH=$PATH:/usr/sbin:/sbin command -v "${pair%%:*}" >/dev/null || [[ $pair = /* && -e ${pair%%:*} ]] || echo "${pair#*:}"
   done
-  [ ${#missing[@]} -gt 0 ] || return 0
-  [ "$(id -u)" = 0 ] || { say "required packages are missing; install them with: sudo apt-get install ${missing[*]}"; return 1; }
-  command -v apt-get >/dev/null || { say "required packages are missing and apt-get is not available; install their equivalents: ${missing[*]}"; return 1; }
-  say "installing ${missing[*]}"
-  apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null 2>&1 ||
-    { apt-get update -qq && apt-get install -y -qq --no-install-recommends "${missing[@]}" >/dev/null; }
+}
+
+# install_missing COMMAND:PACKAGE...: installs those packages, with one call of the package manager.
+install_missing() {
+  local missing
+  mapfile -t missing < <(missing_packages "$@")
+  [ ${#missing[@]} = 0 ] || install_packages "${missing[@]}"
 }
 
 # Installs Rust with rustup. Uses Debian's rustup package if there is one (Debian 13 and later). Otherwise downloads the
 # Rust project's installer and verifies its published checksum.
 install_rust() {
-  if ! install_missing rustup:rustup 2>/dev/null; then
-    install_missing curl:curl /etc/ssl/certs/ca-certificates.crt:ca-certificates || return
+  [ "$(package_manager)" != apt-get ] || install_missing rustup:rustup 2>/dev/null || true
+  if ! command -v rustup >/dev/null; then
+    install_missing curl:curl || return
     local from work
     from=${RUSTUP_UPDATE_ROOT:-https://static.rust-lang.org/rustup}/dist/$(uname -m)-unknown-linux-gnu
     work=$(mktemp -d)
@@ -81,16 +86,26 @@ select_rust() {
 # prepare_compilers [COMMAND:PACKAGE...]: installs the build tools, which are Rust, and a C++ compiler and libclang for
 # RocksDB. Further packages are installed with them, so that a user is asked only once.
 prepare_compilers() {
+  local missing=()
+  can_compile_cpp || missing+=(g++)
+  can_use_libclang || missing+=(clang libclang-dev)
+  # Cargo needs the CA certificates to download crates, and Rust's installer needs curl.
+  has_ca_certificates || missing+=(ca-certificates)
+  PATH=$HOME/.cargo/bin:$PATH command -v rustc >/dev/null || set -- "$@" curl:curl
+  mapfile -t -O ${#missing[@]} missing < <(missing_packages awk:gawk xargs:findutils flock:util-linux "$@")
+  if command -v "${CXX:-g++}" >/dev/null && [ "${missing[0]:-}" = g++ ]; then
+    say "${CXX:-g++} cannot compile C++20: install GCC 11 or newer, and name it in CXX"
+    return 1
+  fi
+  [ ${#missing[@]} = 0 ] || install_packages "${missing[@]}" || return
+  prepare_rust
+}
+
+prepare_rust() {
   # A script that `./test --long` starts may build the program for users. See use_test_build.
   [[ ${RUSTC_WORKSPACE_WRAPPER:-} != */integration/runner/compile ]] || unset RUSTC_WORKSPACE_WRAPPER
   [ -d "$HOME/.cargo/bin" ] && PATH=$HOME/.cargo/bin:$PATH
-  # Cargo needs the CA certificates to download crates.
-  local packages=(g++:g++ make:make /etc/ssl/certs/ca-certificates.crt:ca-certificates)
-  # bindgen loads libclang. It cannot use libclang-cpp, which other packages install.
-  if ! compgen -G '/usr/lib/llvm-*/lib/libclang[.-][s0-9]*' >/dev/null && ! compgen -G '/usr/lib/*/libclang[.-][s0-9]*' >/dev/null; then
-    packages+=(/nonexistent/clang:clang /nonexistent/libclang:libclang-dev)
-  fi
-  install_missing "${packages[@]}" "$@" || return
+  prefer_reference_rust
   select_rust || {
     say "Rust $(required_rust) or newer is missing and could not be installed: see https://rustup.rs, then run this command again"
     return 1
@@ -106,10 +121,25 @@ has_reference_lints() { is_reference_rust && cargo clippy --version >/dev/null 2
 # Makes cargo compile the workspace as ./test does, so that the scripts reuse each other's build.
 use_test_build() {
   has_reference_lints || export TRIERARCH_NO_LINTS=1
-  export RUSTC_WORKSPACE_WRAPPER=$PWD/integration/runner/compile
+  RUSTC_WORKSPACE_WRAPPER=$(pwd -P)/integration/runner/compile
+  export RUSTC_WORKSPACE_WRAPPER
+  leave_rocksdb_to_cargo
 }
 
-# Builds RocksDB if necessary, unless ROCKSDB_LIB_DIR names another library.
+build_directory() { realpath -m "${CARGO_TARGET_DIR:-target}"; }
+
+# build_quick [CARGO_OPTION...]: makes the quick build, which ./trierarch and ./test share. Selecting a test gives the
+# libraries the features that all tests need, so that none is compiled twice. This test is the smallest, and it brings the
+# test runner along.
+build_quick() {
+  use_test_build
+  cargo build "$@" --profile quick --workspace --bin trierarch --bin trierarch-simulator --test build_order
+}
+
+# Lets raft/build.rs choose the library, unless ROCKSDB_LIB_DIR names one outside the cache.
+leave_rocksdb_to_cargo() { [[ ${ROCKSDB_LIB_DIR:-} != */rocksdb-*+*-* ]] || unset ROCKSDB_LIB_DIR ROCKSDB_STATIC; }
+
+# Builds RocksDB if necessary, unless ROCKSDB_LIB_DIR names another library. Earlier releases lack raft/build.rs.
 prepare_rocksdb() {
   # A library in the cache may belong to another checkout, with another version.
   if [[ -n ${ROCKSDB_LIB_DIR:-} && $ROCKSDB_LIB_DIR != */rocksdb-*+*-* ]]; then return; fi
@@ -142,7 +172,7 @@ prepare_tests() {
     mmdebstrap:mmdebstrap mkfs.ext4:e2fsprogs losetup:mount setpriv:util-linux kubectl:kubernetes-client git:git ssh-agent:openssh-client \
     dpkg-shlibdeps:dpkg-dev strip:binutils "$initdb:postgresql" jq:jq restic:restic sqlite3:sqlite3 openssl:openssl chromium-headless-shell:chromium-headless-shell \
     "${faketime:-/nonexistent/libfaketime}:libfaketime" newuidmap:uidmap pasta:passt slirp4netns:slirp4netns pgrep:procps \
-    wireguard-go:wireguard-go
+    wireguard-go:wireguard-go python3:python3 make:make
 }
 
 # conda_install PREFIX ARGUMENT...: installs packages from conda-forge in a directory of their own.

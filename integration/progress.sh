@@ -4,6 +4,7 @@
 
 # The CPU time of the first build, as a multiple of that of `sample_millis`.
 PROGRAM_SAMPLES=3000 ROCKSDB_SAMPLES=600
+QUICK_PROGRAM_SAMPLES=1300 QUICK_ROCKSDB_SAMPLES=200
 # The build cannot keep more cores than this busy, because the largest crates depend on each other.
 USEFUL_CORES=5
 PROGRESS_SECONDS=30
@@ -42,13 +43,26 @@ progress_text() {
   fi
 }
 
-# Prints the estimate, and reports the progress in the background until `stop_progress` is called.
+# build_samples PROFILE: prints the CPU time of the first build, as a multiple of that of `sample_millis`.
+build_samples() {
+  local program=$PROGRAM_SAMPLES rocksdb=$ROCKSDB_SAMPLES level=${ROCKSDB_LEVEL:-}
+  [ "$1" != quick ] || program=$QUICK_PROGRAM_SAMPLES rocksdb=$QUICK_ROCKSDB_SAMPLES level=${level:--O0}
+  if [ -n "${ROCKSDB_LIB_DIR:-}" ] || [ -e "$(ROCKSDB_LEVEL=$level raft/rocksdb.sh path)" ]; then rocksdb=0; fi
+  echo $((program + rocksdb))
+}
+
+# build_seconds PROFILE SAMPLE_MILLIS: prints the expected duration of the first build.
+build_seconds() {
+  local cores
+  cores=$(nproc)
+  echo $(($(build_samples "$1") * $2 / 1000 / (cores < USEFUL_CORES ? cores : USEFUL_CORES)))
+}
+
+# start_progress PROFILE: prints the estimate, and reports the progress in the background until `stop_progress` is called.
 start_progress() {
-  local samples=$PROGRAM_SAMPLES cores expected before
-  [ -n "${ROCKSDB_LIB_DIR:-}" ] || [ -e "$(raft/rocksdb.sh path)" ] || samples=$((samples + ROCKSDB_SAMPLES))
-  cores=$(nproc) expected=$((samples * $(sample_millis))) before=$(group_millis)
-  say "building the program for the first time, which takes about" \
-    "$(minutes $((expected / 1000 / (cores < USEFUL_CORES ? cores : USEFUL_CORES)))) on this machine"
+  local sample expected before
+  sample=$(sample_millis) expected=$(($(build_samples "$1") * sample)) before=$(group_millis)
+  say "building the program for the first time, which takes about $(minutes "$(build_seconds "$1" "$sample")") on this machine"
   # The loop ends when the pipe is closed, so also when the script is killed.
   exec {progress_pipe}> >(
     SECONDS=0

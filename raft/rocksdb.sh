@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Builds librocksdb.a once per machine, outside any target directory, and prints the variables that make cargo use it.
+# Builds librocksdb.a once per machine, outside any target directory. Cargo calls this script through raft/build.rs.
 #
+#   raft/rocksdb.sh build            build the library if it is missing, and print its path
 #   eval "$(raft/rocksdb.sh env)"    build the library if it is missing, then set ROCKSDB_LIB_DIR and ROCKSDB_STATIC
 #   raft/rocksdb.sh path             print the path of the library, whether or not it has been built
 #
-# A plain `cargo build` works without this script, but takes about 15 minutes on two cores for RocksDB alone. This
+# The build script of librocksdb-sys takes about 15 minutes on two cores, in each target directory. This
 # script compiles the crate's vendored sources as a few unity builds (translation units that each include many files),
 # which avoids parsing the same headers 342 times. The defines are those of librocksdb-sys' build.rs for Linux.
 #
@@ -58,15 +59,25 @@ units=(db db_impl table base cold)
 stamp=$(printf '%s\n' "$version" "${CXX:-}${ROCKSDB_LEVEL:-}" "${flags[@]}" "$(declare -f unit_of)" | sha256sum | cut -c1-12)
 archive_dir=${TRIERARCH_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/trierarch}/rocksdb-$version-$stamp
 
+# source_of CRATE: prints the directory of a crate. Cargo is asked only if the crate is vendored or not downloaded yet.
+source_of() {
+  compgen -G "${CARGO_HOME:-$HOME/.cargo}/registry/src/*/$1-$(crate_version "$1")" | sed -n 1p ||
+    "${CARGO:-cargo}" metadata --quiet --format-version=1 | sed -n "s|.*\"\([^\"]*/$1[^/\"]*\)/Cargo.toml\".*|\1|p"
+}
+
+# Prints how many units are compiled at a time. Each needs up to 2 GiB, and cargo's other jobs need memory too.
+parallel_units() {
+  awk -v cores="${NUM_JOBS:-$(nproc)}" '$1 == "MemTotal:" {
+    fitting = int($2 / 3145728); print (fitting < 1 ? 1 : (fitting < cores ? fitting : cores)) }' /proc/meminfo
+}
+
 build() {
-  local registry source lz4 file compiler=("${CXX:-${cross}g++}") clang=(clang++ ${cross:+"--target=${cross%-}"})
-  cargo fetch --quiet
-  registry=${CARGO_HOME:-$HOME/.cargo}/registry/src
-  source=$(echo "$registry"/*/"librocksdb-sys-$version")
-  lz4=$(echo "$registry"/*/"lz4-sys-$(crate_version lz4-sys)"/liblz4)
-  [ -d "$source/rocksdb" ] || die "cannot find the sources of librocksdb-sys $version in $registry"
+  local source lz4 file compiler=("${CXX:-${cross}g++}") clang=(clang++ ${cross:+"--target=${cross%-}"})
+  source=$(source_of librocksdb-sys)
+  lz4=$(source_of lz4-sys)/liblz4
+  [ -d "$source/rocksdb" ] || die "cannot find the sources of librocksdb-sys $version"
   [ -f "$lz4/lz4.h" ] || lz4=$lz4/lib
-  [ -f "$lz4/lz4.h" ] || die "cannot find lz4.h in $registry"
+  [ -f "$lz4/lz4.h" ] || die "cannot find lz4.h in the sources of lz4-sys"
   work=$(mktemp -d); trap 'rm -rf "${work:-}"' EXIT
   # Prefer clang, which compiles faster than g++, if it can parse the installed C++ standard library.
   if [ -z "${CXX:-}" ] && "${clang[@]}" -std=c++20 -fsyntax-only -include chrono -include memory -x c++ /dev/null 2>/dev/null; then compiler=("${clang[@]}"); fi
@@ -76,7 +87,7 @@ build() {
   echo '#include "build_version.cc"' >>"$work/cold.cc"
   echo "rocksdb.sh: building RocksDB $version once for this machine (${#units[@]} units)" >&2
   printf '%s\n' "${units[@]/#/$work/}" |
-    xargs -P "$(nproc)" -I{} sh -c '
+    xargs -P "$(parallel_units)" -I{} sh -c '
       unit=$1; shift
       case $unit in */cold) level=-O0 ;; *) level=${ROCKSDB_LEVEL:--O2} ;; esac
       GLIBC_TUNABLES=glibc.malloc.hugetlb=1 "$@" $level -c "$unit.cc" -o "$unit.o" || exit 255
@@ -85,18 +96,22 @@ build() {
   mkdir -p "$archive_dir"
   # Merge the units into one object to preserve their order. The linker would load archive members as it needs them.
   (cd "$work" && "${cross}ld" -r -o rocksdb.o "${units[@]/%/.o}" && "${cross}ar" crs librocksdb.a rocksdb.o)
-  mv "$work/librocksdb.a" "$archive_dir/librocksdb.a"
+  # A move between file systems is a copy, which may be interrupted.
+  mv "$work/librocksdb.a" "$archive_dir/partial"
+  mv "$archive_dir/partial" "$archive_dir/librocksdb.a"
+}
+
+build_if_missing() {
+  [ ! -e "$archive_dir/librocksdb.a" ] || return 0
+  mkdir -p "$(dirname "$archive_dir")"
+  # Only one process builds at a time. A process that waited for the lock finds the library already built.
+  exec 9>"$archive_dir.lock"; flock 9
+  [ -e "$archive_dir/librocksdb.a" ] || build 9>&-
 }
 
 case ${1:-} in
-  env)
-    if [ ! -e "$archive_dir/librocksdb.a" ]; then
-      mkdir -p "$(dirname "$archive_dir")"
-      # Only one process builds at a time. A process that waited for the lock finds the library already built.
-      exec 9>"$archive_dir.lock"; flock 9
-      [ -e "$archive_dir/librocksdb.a" ] || build 9>&-
-    fi
-    echo "export ROCKSDB_LIB_DIR='$archive_dir' ROCKSDB_STATIC=1" ;;
+  build) build_if_missing; echo "$archive_dir/librocksdb.a" ;;
+  env) build_if_missing; echo "export ROCKSDB_LIB_DIR='$archive_dir' ROCKSDB_STATIC=1" ;;
   path) echo "$archive_dir/librocksdb.a" ;;
   *) sed -n '2,6s/^# \{0,1\}//p' "${BASH_SOURCE[0]}"; exit 2 ;;
 esac

@@ -1,4 +1,4 @@
-# Runs ./test for every change, and builds the files of a release for a version tag or on request.
+# Runs ./test and ./test --full for every change, and builds the files of a release for a version tag or on request.
 # This workflow has been checked with actionlint, but has not run on GitHub. See docs/contributing/releases.md.
 name: CI
 
@@ -24,6 +24,9 @@ jobs:
   test:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
+    strategy:
+      matrix:
+        option: ['', --full]
     # The scripts install Debian's packages, and a release must link to the libraries of Debian 12. The tests create
     # namespaces and cgroups. They also mount overlays, which cannot be on the container's own overlay.
     container:
@@ -37,11 +40,15 @@ jobs:
         with:
           persist-credentials: false
       - uses: ./.github/actions/prepare
-      - run: ./test
+      - name: Allow the user namespaces of the rootless tests, which the runner's AppArmor restricts
+        run: |
+          setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
+          [ ! -e $setting ] || echo 0 >$setting
+      - run: ./test ${{ matrix.option }}
       - if: failure()
         uses: actions/upload-artifact@v4
         with:
-          name: test-logs
+          name: test-logs${{ matrix.option }}
           path: target/test-logs
 
   release:

@@ -1,7 +1,10 @@
 //! Runs the `sh` blocks of the README and of the tutorial as an ordinary user, outside the checkout and without kubectl.
 //!
 //! Each page runs in network and PID namespaces of its own, so that its default ports are free and its processes end
-//! with it. Set `TRIERARCH_BINARY` to test an installed program, and pass `--nocapture` to see the output.
+//! with it. That needs root. One test needs no privileges, because it runs the tutorial beside whatever else the
+//! machine runs.
+//!
+//! Set `TRIERARCH_BINARY` to test an installed program, and pass `--nocapture` to see the output.
 
 #![allow(
     clippy::print_stdout,
@@ -9,6 +12,7 @@
 )]
 
 use std::fs;
+use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
@@ -16,11 +20,30 @@ use std::process::Command;
 use anyhow::{Context as _, Result, ensure};
 use trierarch_integration::cluster::{binary, succeed};
 
+const TUTORIAL: &str = "docs/manual/start/tutorial.md";
 /// Runs its arguments, and prints the end of the cluster's logs if they fail. As PID 1, bash reaps orphaned processes.
 const WRAPPER_SCRIPT: &str = r#"
     ip link set lo up && timeout 600 "$@" && exit
     find home -name '*.log' -not -path '*/pods/*' -exec tail -n 15 {} +
     exit 1"#;
+
+/// Keeps the tutorial's cluster apart from the user's own, and removes it in any case. `up` does not need curl, so bash
+/// sends the requests.
+const BESIDE_OTHER_CLUSTERS: &str = r#"
+    trierarch() {
+      [ "$1" != up ] || set -- "$@" --name "t$PORT" --port "$((PORT + 1))" --timeout 120
+      "$PROGRAM" "$@" || return
+      [ "$1" != demo ] || sed -i "s/30080/$PORT/" hello/hello.yaml
+    }
+    curl() {
+      for _ in {1..300}; do
+        (exec 3<>"/dev/tcp/127.0.0.1/$PORT" && printf 'GET / HTTP/1.0\r\n\r\n' >&3 && grep Hello <&3) && return
+        sleep 0.1
+      done
+      return 1
+    }
+    trap '[ $? = 0 ] || tail -n 15 data/log/*.log || true; "$PROGRAM" down --images' EXIT
+"#;
 
 /// Returns the commands in the `sh` blocks of a page, except the one that would run the tests again.
 fn commands(page: &str) -> String {
@@ -71,6 +94,7 @@ fn follow(page: &str) -> Result<String> {
 }
 
 #[test]
+#[cfg_attr(quick_tests, ignore = "needs root")]
 fn the_commands_of_the_readme_work() -> Result<()> {
     let output = follow("README.md")?;
     let running = output
@@ -81,8 +105,34 @@ fn the_commands_of_the_readme_work() -> Result<()> {
 }
 
 #[test]
+#[cfg_attr(quick_tests, ignore = "needs root")]
 fn the_commands_of_the_tutorial_work() -> Result<()> {
-    let output = follow("docs/manual/start/tutorial.md")?;
+    check_tutorial(&follow(TUTORIAL)?)
+}
+
+#[test]
+fn the_tutorial_works_for_the_current_user() -> Result<()> {
+    let is_free = |port| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let port = (31080..31180)
+        .step_by(2)
+        .find(|port| is_free(*port) && is_free(port + 1));
+    let page = commands(&fs::read_to_string(Path::new("..").join(TUTORIAL))?);
+    let work = tempfile::tempdir_in("/var/tmp")?;
+
+    let output = succeed(
+        Command::new("timeout")
+            .args(["500", "bash", "-euc", &format!("{BESIDE_OTHER_CLUSTERS}{page}")])
+            .env("PROGRAM", fs::canonicalize(binary()?)?)
+            .env("PORT", port.context("no node port is free")?.to_string())
+            .env("TRIERARCH_DATA_DIR", work.path().join("data"))
+            .env_remove("KUBECONFIG")
+            .env_remove("SUDO_UID")
+            .current_dir(work.path()),
+    )?;
+    check_tutorial(&output)
+}
+
+fn check_tutorial(output: &str) -> Result<()> {
     ensure!(output.matches("Hello from hello-").count() == 3, "{output}");
     ensure!(
         output.contains("The rollout is stuck.") && output.contains("Crashing in deployment/hello"),

@@ -1,5 +1,5 @@
 //! Deliberate bugs that verify that the simulation can detect them. They are compiled only with the `planted` feature,
-//! which only builds with tests enable. None is active unless the simulator selects one at run time.
+//! which only `./test --full` enables. None is active unless the simulator selects one at run time.
 
 use std::sync::atomic::{AtomicU8, Ordering};
 

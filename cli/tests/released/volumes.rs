@@ -88,6 +88,7 @@ async fn a_dual_stack_store_opens_whole_and_its_kept_volume_is_restored() {
 
 /// This test needs restic, which `./test` installs only as root.
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn a_schedule_continues_its_backups_and_keeps_its_default_retention_as_root() {
     let scheduled = |listing: &Value| {
         let backups = items(listing, "backups").filter(|backup| backup["namespace"] == "scheduled");

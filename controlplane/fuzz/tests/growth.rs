@@ -7,6 +7,7 @@ use trierarch_api_fuzz::places::CollectionField;
 const SIZE: usize = 2000;
 
 #[test]
+#[cfg_attr(quick_tests, ignore = "slow without optimisation")]
 fn time_grows_linearly_with_input_size() {
     let messages = CASES
         .iter()
@@ -16,6 +17,7 @@ fn time_grows_linearly_with_input_size() {
 }
 
 #[test]
+#[cfg_attr(quick_tests, ignore = "slow without optimisation")]
 fn time_grows_linearly_with_every_list_and_map_field() {
     let size = if std::env::var_os("TRIERARCH_LONG").is_some() {
         SIZE

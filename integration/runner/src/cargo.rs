@@ -8,6 +8,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::clock;
+use crate::options::Options;
 use crate::program::{Class, Program};
 
 /// The kernel shares CPU time equally among sessions, so a background build gets its own, with the lowest priority.
@@ -16,8 +17,16 @@ const IN_BACKGROUND: &str = r#"{ echo 19 >/proc/self/autogroup; } 2>/dev/null; e
 pub(crate) struct Workspace {
     root: PathBuf,
     pub(crate) target_dir: PathBuf,
-    /// The names of the end-to-end suites.
-    suites: Vec<String>,
+    pub(crate) root_targets: Vec<RootTarget>,
+}
+
+/// An end-to-end suite, or another test program that needs root. Its manifest has `test = false`, so that a plain
+/// `cargo test` leaves it out.
+pub(crate) struct RootTarget {
+    /// See [`Program::name`].
+    pub(crate) name: String,
+    pub(crate) class: Class,
+    cargo_option: String,
 }
 
 /// One run of cargo.
@@ -58,15 +67,24 @@ impl Workspace {
         let mut workspace = Self {
             root: text(&metadata["workspace_root"]).into(),
             target_dir: text(&metadata["target_directory"]).into(),
-            suites: Vec::new(),
+            root_targets: Vec::new(),
         };
         for package in items(&metadata["packages"]) {
             let directory = workspace.directory_of(package);
             for target in items(&package["targets"]).filter(|target| target["kind"][0] == "test") {
                 let name = text(&target["name"]);
-                if Class::of(&directory, name).is_end_to_end() {
-                    workspace.suites.push(name.to_owned());
+                let class = Class::of(&directory, name);
+                let is_plain = class == Class::Plain;
+                if target["test"] != is_plain {
+                    return Err(io::Error::other(format!(
+                        "the test program {name} needs `test = {is_plain}` in {directory}/Cargo.toml"
+                    )));
                 }
+                workspace.root_targets.extend((!is_plain).then(|| RootTarget {
+                    name: format!("{directory}:{name}"),
+                    class,
+                    cargo_option: format!(" --test={name}"),
+                }));
             }
         }
         Ok(workspace)
@@ -74,35 +92,49 @@ impl Workspace {
 
     /// Returns the runs of cargo, in order. All build the whole workspace with its tests' features, so that no crate is
     /// compiled twice.
-    pub(crate) fn stages(&self, is_quick: bool, keeps_priority: bool) -> Vec<Stage> {
+    pub(crate) fn stages(&self, options: &Options) -> Vec<Stage> {
         let stage = |title, words: &str| Stage {
             title,
-            arguments: words.split(' ').map(str::to_owned).collect(),
+            arguments: Vec::from_iter(words.split(' ').map(str::to_owned).chain(options.cargo_options.clone())),
             builds_executables: false,
-            in_background: !keeps_priority,
+            in_background: !options.keeps_priority,
         };
-        let suites = String::from_iter(self.suites.iter().map(|name| format!(" --test={name}")));
+        let selected = |is_end_to_end: bool| {
+            let targets = self.root_targets.iter().filter(|target| {
+                target.class.is_end_to_end() == is_end_to_end
+                    && options.reason_to_skip(&target.name, target.class).is_none()
+            });
+            String::from_iter(targets.map(|target| target.cargo_option.as_str()))
+        };
+
         // Cargo may finish a test before an executable that the test calls, so the executables have their own stage.
         // Selecting a test or an example gives them the tests' features.
-        let first = if is_quick {
-            stage("the programs", "build --keep-going --bins --examples")
-        } else {
-            stage(
-                "the programs and the end-to-end suites",
-                &format!("build --keep-going --bins{suites}"),
-            )
-        };
-        let first = Stage {
+        let suites = selected(true);
+        let targets = if suites.is_empty() { " --examples" } else { &suites };
+        let mut stages = vec![Stage {
             builds_executables: true,
             in_background: false,
-            ..first
-        };
+            ..stage(
+                "the programs and the end-to-end suites",
+                &format!("build --keep-going --bins{targets}"),
+            )
+        }];
+
         // Left to itself, cargo builds the store's unit tests last, and they wait for minutes.
-        let others = [
-            stage("the libraries' unit tests", "test --no-run --lib"),
-            stage("the other tests", "build --keep-going --tests --examples"),
-        ];
-        std::iter::once(first).chain(others).collect()
+        stages.push(stage("the libraries' unit tests", "test --no-run --lib"));
+        let root_tests = selected(false);
+        if !root_tests.is_empty() {
+            stages.push(stage(
+                "the tests that need root",
+                &format!("build --keep-going{root_tests}"),
+            ));
+        }
+        let examples = if options.is_quick { "" } else { " --examples" };
+        stages.push(stage(
+            "the other tests",
+            &format!("build --keep-going --tests{examples}"),
+        ));
+        stages
     }
 
     /// Runs a stage, and passes each of its test programs to `compiled` as soon as it can run.

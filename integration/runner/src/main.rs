@@ -5,13 +5,15 @@
 //! decides what may run at the same time.
 //!
 //! ```text
-//! trierarch-test-runner [--quick] [--allow-warnings] [--keep-priority] [PART OF A PROGRAM'S NAME]...
+//! trierarch-test-runner [--quick [--no-pods=REASON]] [--allow-warnings] [--keep-priority]
+//!                       [--profile=NAME] [--features=LIST] [PART OF A PROGRAM'S NAME]...
 //! ```
 
 #![allow(clippy::print_stdout, reason = "a test runner prints its results")]
 
 mod cargo;
 mod clock;
+mod options;
 mod process;
 mod program;
 mod queue;
@@ -24,7 +26,8 @@ use std::sync::mpsc;
 use std::{io, thread};
 
 use crate::cargo::{Build, Workspace};
-use crate::program::{Class, Program};
+use crate::options::Options;
+use crate::program::Program;
 use crate::queue::Queue;
 use crate::report::Report;
 
@@ -34,42 +37,26 @@ enum Event {
     Finished(Program, process::Outcome),
 }
 
-struct Options {
-    /// Runs only the programs that need neither root nor a cluster.
-    is_quick: bool,
-    allows_warnings: bool,
-    /// Compiles everything at the normal priority, for a machine that other work keeps busy.
-    keeps_priority: bool,
-    filters: Vec<String>,
-}
-
-impl Options {
-    fn read() -> Self {
-        let (flags, filters): (Vec<_>, _) = std::env::args().skip(1).partition(|word| word.starts_with("--"));
-        Self {
-            is_quick: flags.iter().any(|flag| flag == "--quick"),
-            allows_warnings: flags.iter().any(|flag| flag == "--allow-warnings"),
-            keeps_priority: flags.iter().any(|flag| flag == "--keep-priority"),
-            filters,
-        }
-    }
-
-    fn selects(&self, program: &Program) -> bool {
-        (!self.is_quick || program.class == Class::Plain)
-            && (self.filters.is_empty() || self.filters.iter().any(|part| program.name.contains(part)))
-    }
-}
-
 fn main() -> io::Result<ExitCode> {
-    let options = Options::read();
+    let options = Options::parse(std::env::args().skip(1));
     let workspace = Workspace::read()?;
     let logs = workspace.target_dir.join("test-logs");
     std::fs::create_dir_all(&logs)?;
-    let mut report = Report::new(options.allows_warnings);
+    let mut report = Report::new(options.clone());
+    for target in workspace
+        .root_targets
+        .iter()
+        .filter(|target| options.matches(&target.name))
+    {
+        if let Some(reason) = options.reason_to_skip(&target.name, target.class) {
+            report.skip(&target.name, reason);
+        }
+    }
+
     let mut queue = Queue::new(thread::available_parallelism()?.get());
     let (sender, events) = mpsc::channel();
 
-    let stages = workspace.stages(options.is_quick, options.keeps_priority);
+    let stages = workspace.stages(&options);
     let mut stages_left = stages.len();
     let builder = sender.clone();
     thread::spawn(move || {

@@ -36,20 +36,21 @@ pub(crate) struct Outcome {
     pub(crate) error: Option<String>,
 }
 
-pub(crate) fn run(program: &Program, skips_root_tests: bool) -> Outcome {
+pub(crate) fn run(program: &Program, is_quick: bool) -> Outcome {
     let mut command = Command::new(&program.executable);
-    if program.class.is_end_to_end() {
+    if program.class.is_end_to_end() && !is_quick {
         command = Command::new("unshare");
         command.args(ISOLATION).arg(&program.executable);
-    }
-    if skips_root_tests {
-        command.args(["--skip", "_as_root"]);
     }
     command
         .current_dir(&program.package_dir)
         .env("CARGO_MANIFEST_DIR", &program.package_dir)
         // With one thread, the harness names each test before it runs it. The parallelism comes from other programs.
         .env("RUST_TEST_THREADS", "1");
+    // These programs mostly wait, and without the suites they would run alone at the end.
+    if is_quick && program.is_long() {
+        command.env("RUST_TEST_THREADS", "3");
+    }
     supervise(command, TEST_TIMEOUT)
 }
 

@@ -63,6 +63,10 @@ impl Program {
         (self.class, position.unwrap_or(LONGEST.len()))
     }
 
+    pub(crate) fn is_long(&self) -> bool {
+        LONGEST.contains(&self.name.as_str())
+    }
+
     pub(crate) fn log_name(&self) -> String {
         self.name.replace(['/', ':'], "-") + ".log"
     }

@@ -1,11 +1,12 @@
 //! Prints each result as it arrives, and a summary at the end.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use crate::cargo::Build;
 use crate::clock;
+use crate::options::Options;
 use crate::process::Outcome;
 use crate::program::Program;
 
@@ -14,9 +15,11 @@ const SLOWEST: usize = 10;
 
 pub(crate) struct Report {
     began: Instant,
-    allows_warnings: bool,
+    options: Options,
     passed: u64,
     failed: u64,
+    /// For each reason, the program of each skipped test.
+    skipped: BTreeMap<String, Vec<String>>,
     /// The diagnostics that were printed. Cargo repeats them in each stage, and for a library's unit tests.
     diagnostics: BTreeSet<String>,
     failures: Vec<String>,
@@ -24,12 +27,13 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    pub(crate) fn new(allows_warnings: bool) -> Self {
+    pub(crate) fn new(options: Options) -> Self {
         Self {
             began: clock::now(),
-            allows_warnings,
+            options,
             passed: 0,
             failed: 0,
+            skipped: BTreeMap::new(),
             diagnostics: BTreeSet::new(),
             failures: Vec::new(),
             tests: Vec::new(),
@@ -42,7 +46,7 @@ impl Report {
                 println!("{diagnostic}");
             }
         }
-        let is_good = build.is_success && (self.allows_warnings || build.diagnostics.is_empty());
+        let is_good = build.is_success && (self.options.allows_warnings || build.diagnostics.is_empty());
         let title = format!("building {}", build.title);
         self.print_line(is_good, build.elapsed, &title);
         if is_good {
@@ -53,10 +57,23 @@ impl Report {
         }
     }
 
+    /// Counts a test or a whole program that does not run. In a full run, that is a failure.
+    pub(crate) fn skip(&mut self, program: &str, reason: String) {
+        if self.options.is_quick {
+            self.skipped.entry(reason).or_default().push(program.to_owned());
+        } else {
+            self.failed += 1;
+            self.failures.push(format!("{program}: a test was skipped: {reason}"));
+        }
+    }
+
     pub(crate) fn add_program(&mut self, program: &Program, outcome: Outcome) {
         let (name, transcript) = (&program.name, outcome.transcript);
         let is_good = outcome.error.is_none() && transcript.failed == 0;
         self.passed += transcript.passed;
+        for reason in transcript.skipped {
+            self.skip(name, reason);
+        }
         if !is_good {
             // A program that crashes reports no failed test.
             self.failed += transcript.failed.max(1);
@@ -91,10 +108,15 @@ impl Report {
         for (time, test) in self.tests.iter().rev().take(SLOWEST) {
             println!("{:4} s  {test}", time.as_secs());
         }
+        for (reason, programs) in &self.skipped {
+            let names = Vec::from_iter(BTreeSet::from_iter(programs.iter().map(String::as_str)));
+            println!("== {} skipped: {reason}\n   {}", programs.len(), names.join(" "));
+        }
         for failure in &self.failures {
             println!("FAILED: {failure}");
         }
-        println!("passed: {}; failed: {}", self.passed, self.failed);
+        let skipped: usize = self.skipped.values().map(Vec::len).sum();
+        println!("passed: {}; failed: {}; skipped: {skipped}", self.passed, self.failed);
         if self.failed == 0 {
             ExitCode::SUCCESS
         } else {
@@ -109,6 +131,20 @@ mod tests {
 
     #[test]
     fn a_run_without_any_test_fails() {
-        assert_eq!(Report::new(false).finish(), ExitCode::FAILURE);
+        assert_eq!(Report::new(Options::default()).finish(), ExitCode::FAILURE);
+    }
+
+    #[test]
+    fn an_ignored_test_is_skipped_in_a_quick_run_and_fails_a_full_one() {
+        let mut transcript = crate::transcript::Transcript::default();
+        let output = b"test a ... ignored, needs root\ntest b ... ignored, a tool that records\n";
+        transcript.push(output, Duration::ZERO);
+        assert_eq!(transcript.skipped, ["needs root"]);
+
+        for (option, expected) in [("--quick", (1, 0)), ("--keep-priority", (0, 1))] {
+            let mut report = Report::new(Options::parse([option.to_owned()].into_iter()));
+            report.skip("program", transcript.skipped[0].clone());
+            assert_eq!((report.skipped.len(), report.failed), expected);
+        }
     }
 }

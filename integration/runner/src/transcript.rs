@@ -9,6 +9,8 @@ pub(crate) struct Transcript {
     line_start: usize,
     pub(crate) passed: u64,
     pub(crate) failed: u64,
+    /// The reason of each ignored test, except for the tools that record expected results.
+    pub(crate) skipped: Vec<String>,
     pub(crate) tests: Vec<(String, Duration)>,
     /// When the last test ended, from the start of the program.
     pub(crate) last_result_at: Duration,
@@ -31,6 +33,11 @@ impl Transcript {
             self.passed += count(" passed").unwrap_or(0);
             self.failed += count(" failed").unwrap_or(0);
         } else if let Some(name) = test_name(line) {
+            if let Some((_, reason)) = line.split_once(" ... ignored")
+                && !reason.starts_with(", a tool ")
+            {
+                self.skipped.push(reason.trim_start_matches(", ").to_owned());
+            }
             self.tests
                 .push((name.to_owned(), now.saturating_sub(self.last_result_at)));
             self.last_result_at = now;

@@ -57,6 +57,7 @@ fn simulate(file: &Path, seed: u64) -> Report {
 }
 
 #[test]
+#[cfg_attr(quick_tests, ignore = "slow without optimisation")]
 fn the_predictions_of_every_lesson_hold() {
     let lessons = lessons();
     let mut numbers: Vec<String> = lessons
@@ -82,6 +83,7 @@ fn a_leader_without_a_quorum_gives_way_and_a_stall_causes_no_election() {
 }
 
 #[test]
+#[cfg_attr(quick_tests, ignore = "slow without optimisation")]
 fn the_same_seed_gives_the_same_report() {
     let file = lessons()
         .into_iter()

@@ -405,7 +405,7 @@ impl Usage {
         Ok(start)
     }
 
-    /// Waits until every value is within its limit again, and prints the table for `docs/RELIABILITY.md`.
+    /// Waits until every value is within its limit again, and prints them as a table.
     pub(crate) async fn compare(&self, cluster: &Cluster, processes: &Processes, form: &Form) -> Result<()> {
         let (probe, mut end) = (Probe::new(cluster, processes, form)?, Self::default());
         let returned = within(form.timeout(), "the starting values", async || {

@@ -3,6 +3,7 @@
 
 mod dependencies;
 mod json_keys;
+mod launcher;
 mod links;
 mod regressions;
 

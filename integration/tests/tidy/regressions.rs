@@ -27,6 +27,7 @@ fn check(rows: &[Value], passes: bool, expected: &str) {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs Python")]
 fn a_loss_of_ten_per_cent_and_any_gain_pass() {
     let rows = [
         row("requests/s", &[900.0], &[1000.0]),
@@ -38,6 +39,7 @@ fn a_loss_of_ten_per_cent_and_any_gain_pass() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs Python")]
 fn one_larger_loss_fails() {
     let gain = row("pods/s", &[2000.0], &[1000.0]);
     check(&[gain, row("pods/s", &[899.0], &[1000.0])], false, "-10.1 % | LOSS");
@@ -45,6 +47,7 @@ fn one_larger_loss_fails() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs Python")]
 fn the_median_decides() {
     let released = [100.0; 3];
     check(&[row("pods/s", &[99.0, 10.0, 100.0], &released)], true, "-1.0 % | ok");
@@ -56,6 +59,7 @@ fn the_median_decides() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs Python")]
 fn a_missing_figure_fails() {
     check(&[], false, "nothing was measured");
     check(&[row("ms", &[40.0], &[])], false, "not measured in every round");

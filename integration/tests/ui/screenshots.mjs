@@ -1,5 +1,5 @@
 // Makes the README's screenshots. If TRIERARCH_UI_SCREENSHOTS names a directory, it instead gets a picture of each
-// main page in both themes and at two widths. CONTRIBUTING.md has the command.
+// main page in both themes and at two widths. docs/contributing/documents.md has the command.
 
 import { join } from "node:path";
 

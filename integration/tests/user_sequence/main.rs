@@ -201,7 +201,7 @@ fn two_nodes_are_ready(cluster: &Cluster) -> Result<()> {
 /// Checks that the nodes, the API server and every master report the version that `--version` prints.
 fn versions_agree(cluster: &Cluster, nodes: &str) -> Result<()> {
     let printed = succeed(&mut cluster.trierarch(&["--version"]))?;
-    let version = printed.trim().trim_start_matches("trierarch ");
+    let version = printed.split_whitespace().nth(1).unwrap_or_default();
     let build_metadata = format!("+trierarch.{}", version.replace('+', "."));
     ensure!(nodes.matches(&build_metadata).count() == 2, "{printed}{nodes}");
     let server = cluster.kubectl(&["get", "--raw", "/version"])?;

@@ -68,6 +68,7 @@ mod tests {
     use crate::netns;
 
     #[test]
+    #[cfg_attr(not(full_tests), ignore = "needs root")]
     fn only_listeners_with_the_option_are_found_as_root() {
         let listen = |port, is_ipv6_only| {
             let socket = Socket::new(Domain::IPV6, Type::STREAM, None).unwrap();

@@ -54,7 +54,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns the report as Markdown without headings, for a section of docs/PERFORMANCE.md.
+    /// Returns the report as Markdown without headings, for a section of integration/benches/README.md.
     pub fn text(&self) -> String {
         [
             format!("{}\n\n{METHOD_LINK}\n", self.about),

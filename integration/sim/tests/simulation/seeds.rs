@@ -26,6 +26,7 @@ fn regression_seeds_pass() {
 }
 
 #[test]
+#[cfg_attr(quick_tests, ignore = "slow without optimisation")]
 fn invariants_hold_for_many_seeds() {
     let seeds = if std::env::var_os("TRIERARCH_LONG").is_some() {
         "3000"
@@ -37,6 +38,7 @@ fn invariants_hold_for_many_seeds() {
 }
 
 #[test]
+#[cfg_attr(quick_tests, ignore = "slow without optimisation")]
 fn a_connected_majority_writes_whichever_other_links_fail() {
     // A prime, so that the sample has every old leader and every kind of history.
     let every = if std::env::var_os("TRIERARCH_LONG").is_some() {
@@ -49,6 +51,7 @@ fn a_connected_majority_writes_whichever_other_links_fail() {
 }
 
 #[test]
+#[cfg_attr(quick_tests, ignore = "slow without optimisation")]
 fn the_same_seed_gives_the_same_trace() {
     for seed in ["1", "2", "1000001"] {
         let runs: Vec<String> = (0..3).map(|_| simulate(&["--seed", seed, "--trace"]).1).collect();

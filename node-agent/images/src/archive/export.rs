@@ -215,6 +215,7 @@ mod tests {
     use crate::testing::{archive, file, gzip, store, store_with};
 
     #[test]
+    #[cfg_attr(not(full_tests), ignore = "needs root")]
     fn export_and_import_round_trip_as_root() {
         let base = archive(&[file("base", &[1; 40_000])]);
         let top = archive(&[file("top", b"2")]);

@@ -205,6 +205,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(full_tests), ignore = "needs root")]
     fn a_step_gives_the_same_layer_as_in_an_overlay_as_root() {
         let base = archive(&[
             TarEntry { uid: 7, ..dir("usr/") },

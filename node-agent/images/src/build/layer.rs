@@ -282,6 +282,7 @@ mod tests {
 
     /// Changes made through a real overlay are unchanged after they are committed and extracted again.
     #[test]
+    #[cfg_attr(not(full_tests), ignore = "needs root")]
     fn changes_survive_a_round_trip_through_a_layer_as_root() {
         assert!(
             nix::unistd::geteuid().is_root(),

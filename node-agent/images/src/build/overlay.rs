@@ -146,6 +146,7 @@ mod tests {
     use crate::testing::StartingProcess;
 
     #[test]
+    #[cfg_attr(not(full_tests), ignore = "needs root")]
     fn a_concurrently_started_process_does_not_keep_the_mount_busy_as_root() {
         assert!(
             nix::unistd::geteuid().is_root(),

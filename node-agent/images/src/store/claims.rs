@@ -358,6 +358,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(full_tests), ignore = "needs root")]
     fn masters_do_not_revert_local_name_changes_as_root() {
         let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
         let (old, one, two) = (store.find("a:1").unwrap().unwrap().target, name("a:1"), name("b:2"));

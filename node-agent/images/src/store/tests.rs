@@ -51,6 +51,7 @@ fn names_are_added_and_removed_individually() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn gc_removes_only_unreferenced_content_as_root() {
     let layer = archive(&[file("a", &[5; 10_000])]);
     let (_directory, store) = store_with("a:1", &[&layer]);
@@ -92,6 +93,7 @@ fn gc_removes_only_unreferenced_content_as_root() {
 
 /// Root can read any file regardless of its mode, so a symbolic link to itself is used to cause read errors.
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn gc_does_not_treat_unreadable_files_as_missing_as_root() {
     let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
     let (image, lease) = (store.find("a:1").unwrap().unwrap(), store.lease().unwrap());
@@ -180,6 +182,7 @@ fn a_registry_keeps_manifests_until_they_are_discarded() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn gc_removes_the_leftovers_of_interrupted_operations_as_root() {
     let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
     // Simulate a killed process: a partially written blob, a partially extracted layer, and a stale lease.
@@ -250,6 +253,7 @@ fn pins_have_safe_names() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn several_handles_share_one_directory_as_root() {
     let (directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);
     let other = Store::open(directory.path()).unwrap();
@@ -271,6 +275,7 @@ fn several_handles_share_one_directory_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn gc_keeps_the_layers_of_a_container_whose_image_is_damaged_as_root() {
     for damaged in ["manifest", "configuration", "chain"] {
         let (_directory, store) = store_with("a:1", &[&archive(&[file("a", b"1")])]);

@@ -126,6 +126,7 @@ mod tests {
 
     /// Loads the program into the real kernel, in a v2 cgroup without controllers.
     #[test]
+    #[cfg_attr(not(full_tests), ignore = "needs root")]
     fn the_kernel_enforces_the_program_as_root() {
         let mount = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"]
             .map(Path::new)

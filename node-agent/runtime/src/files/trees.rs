@@ -274,6 +274,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(full_tests), ignore = "needs root")]
     fn a_bind_mount_from_the_same_file_system_is_not_emptied_as_root() {
         use nix::mount::{MsFlags, mount};
 

@@ -83,6 +83,7 @@ impl Drop for Fixture {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn a_failed_sandbox_leaves_nothing_as_root() {
     let fixture = Fixture::new("sandbox");
     for call in ["create_dir", "listen", "spawn_shim", "connect", "send"] {
@@ -110,6 +111,7 @@ fn a_failed_sandbox_leaves_nothing_as_root() {
 
 /// Nothing but the guard acts here, as if the agent had been killed or stopped.
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn the_guard_thaws_when_its_socket_closes_or_its_limit_passes_as_root() {
     use std::io::Write as _;
 
@@ -139,6 +141,7 @@ fn the_guard_thaws_when_its_socket_closes_or_its_limit_passes_as_root() {
 
 /// Root can read any file regardless of its mode, so the test uses a symlink loop to make one unreadable.
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn a_sandbox_that_cannot_be_read_is_not_removed_as_root() {
     let fixture = Fixture::new("unreadable");
     fixture.runtime.create_sandbox(Fixture::spec()).unwrap();
@@ -159,6 +162,7 @@ fn a_sandbox_that_cannot_be_read_is_not_removed_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn a_failed_container_can_be_created_again_as_root() {
     let fixture = Fixture::new("container");
     fixture.runtime.create_sandbox(Fixture::spec()).unwrap();
@@ -211,6 +215,7 @@ fn invalid_ids_are_rejected() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn containers_run_on_the_v2_hierarchy_as_root() {
     let fixture = Fixture::unified("v2");
     let image = fixture.dir.path().join("image");

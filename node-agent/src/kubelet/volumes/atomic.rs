@@ -222,6 +222,7 @@ mod tests {
     }
 
     #[test]
+    #[cfg_attr(not(full_tests), ignore = "needs root")]
     fn mount_points_keep_their_inodes_and_hide_no_key_over_updates_as_root() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path();

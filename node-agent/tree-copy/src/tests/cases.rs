@@ -12,6 +12,7 @@ use super::{Copies, await_next_tick, describe, make_fifo};
 use crate::{DEPTH_MAX, Monitor, Receiver, punch_holes, sys};
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn owners_acls_and_capabilities_are_kept_as_root() {
     let mut copies = Copies::new();
     let source = copies.source.clone();
@@ -63,6 +64,7 @@ fn owners_acls_and_capabilities_are_kept_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn devices_are_named_and_sockets_are_not_as_root() {
     let mut copies = Copies::in_memory();
     mknodat(

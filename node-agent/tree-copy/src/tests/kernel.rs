@@ -76,6 +76,7 @@ fn a_recently_written_file_is_read_again_only_if_it_is_open_for_direct_writes() 
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn bind_mounts_are_skipped_and_named_as_root() {
     // The namespace belongs to this thread and ends with it.
     let test = std::thread::spawn(|| {

@@ -82,6 +82,7 @@ async fn write(store: &Store, priority: Priority, key: &str, bytes: usize) -> Re
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn deletions_outlast_other_writes_on_a_disk_that_is_kept_full_as_root() {
     let disk = Disk::mount();
     let store = disk.open().await;
@@ -127,6 +128,7 @@ async fn deletions_outlast_other_writes_on_a_disk_that_is_kept_full_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn a_member_starts_on_a_full_disk_and_accepts_deletions_as_root() {
     let disk = Disk::mount();
     let store = disk.open().await;
@@ -161,6 +163,7 @@ async fn a_member_starts_on_a_full_disk_and_accepts_deletions_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn an_entry_that_is_not_committed_makes_the_member_check_its_disk_as_root() {
     let disk = Disk::mount();
     let mut cluster = Cluster::start_in(TempDir::new_in(disk.0.path()).unwrap(), 2, |config| {

@@ -215,6 +215,7 @@ async fn a_crash_loses_nothing_acknowledged() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn a_full_disk_refuses_writes_and_recovers_as_root() {
     let dir = TempDir::with_prefix("tritest").unwrap();
     let mount = |arguments: &[&str]| {

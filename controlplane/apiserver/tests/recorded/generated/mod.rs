@@ -52,7 +52,7 @@ fn recorded_suites() -> Vec<Suite> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs Kubernetes; integration/recorded/generated/run starts it"]
+#[ignore = "a tool that needs Kubernetes; integration/recorded/generated/run starts it"]
 async fn record() {
     assert!(
         isolation::has_only_loopback(),
@@ -63,7 +63,7 @@ async fn record() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs the recordings that `record` writes"]
+#[ignore = "a tool that needs the recordings that `record` writes"]
 async fn compare() {
     if !isolation::has_only_loopback() {
         return isolation::run_in_namespace("generated::compare");
@@ -85,7 +85,7 @@ async fn the_sample_has_no_new_difference() {
 }
 
 #[test]
-#[ignore = "needs the recordings that `record` writes"]
+#[ignore = "a tool that needs the recordings that `record` writes"]
 fn write_sample() {
     let mut suites = recorded_suites();
     suites.retain(|suite| !suite.target.is_third_party);

@@ -32,7 +32,7 @@ pub struct GrowthReport {
 }
 
 impl GrowthReport {
-    /// Returns the report as Markdown without headings, for a section of docs/PERFORMANCE.md.
+    /// Returns the report as Markdown without headings, for a section of integration/benches/README.md.
     pub fn text(&self) -> String {
         let mut parts = vec![format!("{}\n", self.about)];
         if !self.sizes.is_empty() {

@@ -51,6 +51,7 @@ fn oci_archive(annotations: serde_json::Value, layer: &[u8], leave_out: &[&str])
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn a_docker_archive_is_imported_under_all_its_names_as_root() {
     let (_directory, store) = store();
     let base = archive(&[dir("bin/"), file("bin/app", b"one")]);
@@ -85,6 +86,7 @@ fn a_docker_archive_is_imported_under_all_its_names_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn a_compressed_archive_reports_its_progress_as_root() {
     let (_directory, store) = store();
     let layer = archive(&[file("big", &[9; 3 << 20])]);
@@ -117,6 +119,7 @@ fn a_compressed_archive_reports_its_progress_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn shared_layers_are_extracted_once_even_at_the_same_time_as_root() {
     let (_directory, store) = store();
     let base = archive(&[file("base", &[1; 1 << 16])]);
@@ -183,6 +186,7 @@ fn errors_name_the_missing_files() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn an_oci_archive_gives_its_names_in_several_ways_as_root() {
     let layer = archive(&[file("a", b"1")]);
     for (annotations, name, expected) in [
@@ -236,6 +240,7 @@ fn an_oci_archive_gives_its_names_in_several_ways_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn a_wrong_digest_is_refused_as_root() {
     let (_directory, store) = store();
     let layer = archive(&[file("a", b"1")]);

@@ -21,6 +21,7 @@ fn extract(entries: &[TarEntry<'_>], root: &Path, lower: &[PathBuf]) -> Result<u
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn owners_modes_times_and_attributes_survive_as_root() {
     let root = root();
     let entries = [
@@ -83,6 +84,7 @@ fn owners_modes_times_and_attributes_survive_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn whiteouts_are_converted_to_the_overlayfs_format_as_root() {
     let (lower, upper) = (root(), root());
     extract(
@@ -146,6 +148,7 @@ fn whiteouts_are_converted_to_the_overlayfs_format_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn an_entry_of_the_same_layer_is_not_hidden_by_a_whiteout_as_root() {
     let (lower, upper) = (root(), root());
     extract(&[file("a", b"old"), dir("d/"), file("d/old", b"")], lower.path(), &[]).unwrap();
@@ -170,6 +173,7 @@ fn an_entry_of_the_same_layer_is_not_hidden_by_a_whiteout_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn missing_parents_inherit_attributes_from_lower_layers_as_root() {
     let (lower, upper) = (root(), root());
     extract(
@@ -189,6 +193,7 @@ fn missing_parents_inherit_attributes_from_lower_layers_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn later_entries_replace_earlier_ones_as_root() {
     let root = root();
     let entries = [
@@ -209,6 +214,7 @@ fn later_entries_replace_earlier_ones_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn no_entry_escapes_the_root_as_root() {
     let outside = root();
     fs::write(outside.path().join("secret"), b"untouched").unwrap();
@@ -273,6 +279,7 @@ fn no_entry_escapes_the_root_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn broken_archives_are_refused_with_a_reason_as_root() {
     let root = root();
     let full_archive = archive(&[file("a", &[7; 5000])]);
@@ -286,6 +293,7 @@ fn broken_archives_are_refused_with_a_reason_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn oversized_headers_and_deep_nesting_are_rejected_as_root() {
     let root = root();
     let long = vec![b'a'; 5 << 20];
@@ -329,6 +337,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
     /// No mix of directories, links and files with hostile names changes anything outside the root.
     #[test]
+    #[cfg_attr(not(full_tests), ignore = "needs root")]
     fn random_archives_stay_inside_as_root(plan in proptest::collection::vec((0_u8..4, "(\\.\\.|a|b|l|/|\\.){1,6}", "(\\.\\./|/|a|b|l|tmp){1,6}"), 1..12)) {
         let base = root();
         let inside = base.path().join("inside");
@@ -349,6 +358,7 @@ proptest! {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn sparse_files_are_extracted_in_every_pax_format_as_root() {
     use std::os::unix::fs::FileExt as _;
     let source = root();
@@ -390,6 +400,7 @@ fn sparse_files_are_extracted_in_every_pax_format_as_root() {
 }
 
 #[test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 fn an_invalid_sparse_map_is_rejected_as_root() {
     for (size, map) in [
         ("10", "8,4"),

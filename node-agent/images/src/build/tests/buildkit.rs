@@ -224,6 +224,7 @@ fn list(root: &Path, directory: &Path, first_path_by_inode: &mut BTreeMap<u64, P
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn images_match_those_built_by_buildkit_as_root() {
     let (mut build_fixture, _servers) = set_up().await;
     let [cases, answers] = ["cases.txt", "answers.txt"].map(|name| fs::read_to_string(data_file(name)).unwrap());
@@ -264,7 +265,7 @@ async fn images_match_those_built_by_buildkit_as_root() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "needs BuildKit, and rewrites the expected results in answers.txt"]
+#[ignore = "a tool that needs BuildKit, and rewrites the expected results in answers.txt"]
 async fn record_what_buildkit_makes() {
     let (build_fixture, servers) = set_up().await;
     let _agent = std::os::unix::net::UnixListener::bind(&build_fixture.options.ssh_agents["default"]).unwrap();

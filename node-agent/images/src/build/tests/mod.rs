@@ -174,6 +174,7 @@ impl BuildFixture {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn a_root_file_system_becomes_an_image_as_root() {
     let rootfs = archive(&[
         dir("./"),
@@ -237,6 +238,7 @@ async fn a_root_file_system_becomes_an_image_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn unchanged_steps_come_from_the_cache_as_root() {
     let fixture = BuildFixture::new(
         "FROM scratch\nCOPY a /a\nCOPY b /b\nENV X=1\n",
@@ -265,6 +267,7 @@ async fn unchanged_steps_come_from_the_cache_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn files_are_copied_between_stages_as_root() {
     let base = archive(&[
         dir("etc/"),
@@ -316,6 +319,7 @@ async fn files_are_copied_between_stages_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn equal_inputs_give_equal_digests_everywhere_as_root() {
     let containerfile = "FROM scratch\nCOPY src /app/\nWORKDIR /app/x\n";
     let files: &[(&str, &[u8])] = &[
@@ -350,6 +354,7 @@ async fn equal_inputs_give_equal_digests_everywhere_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn ignore_files_work_in_every_supported_encoding_as_root() {
     let utf16 = |text: &str| {
         [
@@ -401,6 +406,7 @@ async fn ignore_files_work_in_every_supported_encoding_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn exponentially_growing_variables_hit_the_size_limit_as_root() {
     let lines: String = (0..30).map(|_| "ENV A=$A$A\n").collect();
     let fixture = BuildFixture::new(&format!("FROM scratch\nENV A=xx\n{lines}"), &[]);
@@ -421,6 +427,7 @@ async fn exponentially_growing_variables_hit_the_size_limit_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn errors_report_file_and_line_as_root() {
     for (containerfile, expected) in [
         (
@@ -476,6 +483,7 @@ async fn errors_report_file_and_line_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn heredocs_and_inherited_settings_work_as_root() {
     let fixture = BuildFixture::new(
         "FROM scratch AS base\nENV A=1\nCMD [\"base\"]\nARG X=kept\nFROM base\nCOPY <<one <<\"two\" /etc/\n{\"A\": \"$A\"}\none\n\"$A\"\ntwo\nLABEL x=\"$X\"\nENTRYPOINT [\"e\"]\n",
@@ -509,6 +517,7 @@ impl Drop for RuntimeGuard {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn commands_run_in_the_image_and_leave_only_their_changes_as_root() {
     let fixture = BuildFixture::new(
         "FROM scratch\nCOPY box/bin /bin/\nRUN [\"/bin/busybox\", \"--install\", \"-s\", \"/bin\"]\nCOPY box/etc/passwd /etc/\nRUN mkdir -m 1777 /tmp\n\
@@ -561,6 +570,7 @@ async fn commands_run_in_the_image_and_leave_only_their_changes_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn archives_of_xz_and_bzip2_are_unpacked_as_root() {
     // Each archive contains the empty file `inside`.
     let [xz, bzip2] = ["/Td6WFoAAATm1rRGAgAhARYAAAB0L+Wj4Cf/AFNdADSbis02A4B/hCRaWUIvGAk3gZfiZ+c/Bs6hW2yXoFw9QYye3+HJScuoSbkro9czUrZrtmNOnwzRwPLY1fqChspFcXhKxPK3zeEtPsgDH3pmvWYAAAD/m5hiP2wKJgABb4BQAAAAYtYcQLHEZ/sCAAAAAARZWg==", "QlpoOTFBWSZTWU82BGQAAG57gMiAABBAAG2AABBmIR4AAAggAFRCBo0ANMgiihiAAH3FZFCLkRLd51LFKIJAQZSMwJtKTfNTyROBURew8rSYxEQD4u5IpwoSCebAjIA="].map(|text| base64::Engine::decode(&base64::engine::general_purpose::STANDARD, text).unwrap());
@@ -572,6 +582,7 @@ async fn archives_of_xz_and_bzip2_are_unpacked_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn a_stage_has_the_arguments_triggers_and_user_of_its_base_as_root() {
     let text = "FROM scratch AS base\nARG SIZE=1g\nUSER 7:8\nONBUILD COPY app /\nFROM base\nENV OPTIONS \"-Xmx$SIZE\" -v\nWORKDIR /home/app\n";
     let fixture = BuildFixture::new(text, &[("app", b"")]);
@@ -591,6 +602,7 @@ async fn a_stage_has_the_arguments_triggers_and_user_of_its_base_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn the_image_is_independent_of_the_containerfile_encoding_as_root() {
     let text = "# escape=`\nFROM scratch\nENV A=\u{fc} `\n  B=2\nCOPY <<EOF /f\n#!/bin/sh\n$A\nEOF\nCMD [\"a\"]\n";
     let windows = format!("\u{feff}{}", text.replace('\n', "\r\n"));
@@ -612,6 +624,7 @@ async fn the_image_is_independent_of_the_containerfile_encoding_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn onbuild_triggers_can_read_stages_and_are_not_inherited_as_root() {
     let fixture = BuildFixture::new(
         "FROM scratch\nONBUILD COPY --from=assets /a /\nONBUILD COPY <<b /\n2\nb\n",
@@ -630,6 +643,7 @@ async fn onbuild_triggers_can_read_stages_and_are_not_inherited_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn a_linked_layer_stays_cached_when_a_lower_layer_changes_as_root() {
     let fixture = BuildFixture::new("FROM scratch\nCOPY a /\nCOPY --link b /\n", &[("a", b"1"), ("b", b"1")]);
     fixture.build().await.unwrap();
@@ -644,6 +658,7 @@ async fn a_linked_layer_stays_cached_when_a_lower_layer_changes_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn a_stage_uses_the_base_image_for_its_platform_as_root() {
     let mut fixture = BuildFixture::new(
         "FROM scratch\nARG TARGETARCH\nCOPY <<EOF /made-for\n$TARGETARCH\nEOF\n",

@@ -13,6 +13,7 @@ fn fixture_on_busybox(lines: &str, files: &[(&str, &[u8])]) -> BuildFixture {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn cache_mounts_persist_and_bind_mounts_affect_the_cache_key_as_root() {
     let lines =
         "RUN --mount=type=cache,target=/cache --mount=source=src,target=/src cat /src/* >> /cache/all; cat /cache/all";
@@ -58,6 +59,7 @@ impl RunStep for SecretLeakChecker {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn a_secret_is_not_written_to_disk_or_used_in_a_cache_key_as_root() {
     let mut fixture = fixture_on_busybox(
         "RUN --mount=type=secret,id=a,required --mount=type=secret,id=a,env=A echo $A $(cat /run/secrets/a) | rev",
@@ -112,6 +114,7 @@ impl RunStep for SshAgentProbe {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn an_ssh_mount_forwards_to_the_agent_with_its_id_as_root() {
     let mut fixture = BuildFixture::new("FROM scratch\nRUN --mount=type=ssh,id=work,required x\n", &[]);
     fixture.options.runner = Some(Arc::new(SshAgentProbe));
@@ -134,6 +137,7 @@ async fn an_ssh_mount_forwards_to_the_agent_with_its_id_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn a_command_is_privileged_only_if_the_user_allows_it_as_root() {
     let mut fixture = fixture_on_busybox(
         "RUN grep Seccomp: /proc/self/status\nRUN --security=insecure grep Seccomp: /proc/self/status",

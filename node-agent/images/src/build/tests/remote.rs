@@ -5,6 +5,7 @@ use super::*;
 use crate::digest::Digest;
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn a_file_is_fetched_again_unless_its_checksum_is_known_as_root() {
     let servers = Servers::start().await;
     let (http, checksum) = (&servers.http, Digest::of(b"1"));
@@ -37,6 +38,7 @@ async fn a_file_is_fetched_again_unless_its_checksum_is_known_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn a_branch_is_fetched_again_when_it_has_moved_as_root() {
     let servers = Servers::start().await;
     let fixture = BuildFixture::new(&format!("FROM scratch\nADD {}/project.git#next /\n", servers.git), &[]);
@@ -52,6 +54,7 @@ async fn a_branch_is_fetched_again_when_it_has_moved_as_root() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn credentials_reach_the_server_and_nothing_else_as_root() {
     let servers = Servers::start().await;
     servers.write("file", b"1");

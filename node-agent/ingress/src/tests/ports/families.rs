@@ -34,6 +34,7 @@ async fn request(client: &mut TcpStream) -> String {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs root")]
 async fn a_confined_proxy_adds_ipv6_and_keeps_its_connections_as_root() {
     if !enter_namespace() {
         return;
