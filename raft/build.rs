@@ -9,7 +9,7 @@ use std::process::{Command, Stdio};
 
 /// The value of `ROCKSDB_LIB_DIR` in `.cargo/config.toml`, which keeps librocksdb-sys from compiling the library. Any
 /// other value names the user's own library.
-const PLACEHOLDER: &str = "/nonexistent/see-raft-build-rs";
+const PLACEHOLDER: &str = "/dev/null/see-raft-build-rs";
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");

@@ -292,7 +292,8 @@ fn an_unusable_data_dir_is_rejected_with_advice() {
                     !output.status.success() && expected_advice.iter().all(|advice| text.contains(advice)),
                     "{words:?}: {text}"
                 );
-                assert!(text.trim().lines().count() <= 2, "{text}");
+                let cause = text.trim().lines().filter(|line| !line.contains("simulate"));
+                assert!(cause.count() <= 2, "{text}");
                 assert!(!machine.path("var/data").exists(), "something was made");
             }
         };

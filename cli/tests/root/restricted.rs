@@ -74,11 +74,11 @@ fn a_mirror_on_loopback_is_used_without_an_uplink() {
 fn a_missing_or_failing_nft_leaves_nothing_behind() {
     on_new_host(
         r#"
+        make_private /usr/sbin
         build
         stand_in nft <<<'echo no nf_tables >&2; exit 1'
         refuses 'cannot create the container bridge.*no nf_tables' user run --rm box true
 
-        make_private /usr/sbin
         rm user/bin/nft /usr/sbin/nft
         refuses 'sudo .* nftables' user run --rm box true
 

@@ -79,12 +79,12 @@ fn libclang_is_tried_and_packages_are_named_for_each_distribution() {
         . "$ROOT/integration/prepare.sh"
         can_use_libclang
         touch libclang.so
-        export LIBCLANG_PATH=$PWD CXX=/nonexistent
+        export LIBCLANG_PATH=$PWD CXX=no-such-program
         if CXX= can_use_libclang; then exit 1; fi
 
         id() { echo 1000; }
-        package_manager() { echo "$manager"; }
-        advice() { manager=$1; prepare_compilers /nonexistent:uidmap 2>&1; }
+        package_manager() { echo "$chosen"; }
+        advice() { chosen=$1; prepare_compilers no-such-program:uidmap 2>&1; }
         [[ $(advice apt-get) = *'sudo apt-get install g++ clang libclang-dev uidmap' ]]
         [[ $(advice dnf) = *'sudo dnf install gcc-c++ clang clang-devel shadow-utils' ]]
         [[ $(advice pacman) = *'sudo pacman -S --needed gcc clang shadow' ]]

@@ -17,6 +17,8 @@ use crate::cluster::topology::Topology;
 
 /// The interval of Lease renewals and of retries. A node is lost after 2.5 seconds without a renewal.
 const INTERVAL: Duration = Duration::from_millis(700);
+/// With this prefix, the masters expect renewals as often as from a real agent.
+pub(crate) const RUNTIME: &str = "trierarch://simulated";
 const APPLY_OPTIONS: &str = "fieldManager=kubelet&force=true";
 
 /// Simulates a node of the cluster in `data_dir` until the process is killed.
@@ -42,8 +44,7 @@ fn is_true(object: &Value, condition: &str) -> bool {
 fn node_object(topology: &Topology, name: &str, now: Timestamp) -> Value {
     let mut node = node(name, now);
     node["metadata"]["labels"]["node-role.kubernetes.io/simulated"] = json!("");
-    node["status"]["nodeInfo"] =
-        json!({"kubeletVersion": kubernetes_version(), "containerRuntimeVersion": "simulated"});
+    node["status"]["nodeInfo"] = json!({"kubeletVersion": kubernetes_version(), "containerRuntimeVersion": RUNTIME});
     node["status"]["conditions"][0]["reason"] = json!("KubeletReady");
     node["status"]["conditions"][0]["message"] = json!("the node is simulated");
     for list in ["capacity", "allocatable"] {

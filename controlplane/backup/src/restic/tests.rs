@@ -35,6 +35,7 @@ fn sendable<F: Send>(future: F) -> F {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs restic")]
 async fn a_snapshot_is_restored_and_its_damage_is_detected() {
     let root = tempfile::tempdir().unwrap();
     let (root, tags) = (root.path(), ["a=1".to_owned(), "b".to_owned()]);
@@ -70,6 +71,7 @@ async fn a_snapshot_is_restored_and_its_damage_is_detected() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs restic")]
 async fn a_known_repository_is_not_created_again() {
     let root = tempfile::tempdir().unwrap();
     let restic = restic(root.path(), |repository| repository.id = "1234".to_owned());
@@ -78,6 +80,7 @@ async fn a_known_repository_is_not_created_again() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs restic")]
 async fn an_incomplete_snapshot_and_an_oversized_file_are_failures() {
     let root = tempfile::tempdir().unwrap();
     let id = "a".repeat(ID_LENGTH);
@@ -95,6 +98,7 @@ async fn an_incomplete_snapshot_and_an_oversized_file_are_failures() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs restic")]
 async fn a_cancelled_process_can_still_print_and_remove_its_lock() {
     let root = tempfile::tempdir().unwrap();
     let script = "trap 'echo bye; echo bye >&2; : >unlocked; exit' INT; : >locked; while :; do sleep 1; done";
@@ -109,6 +113,7 @@ async fn a_cancelled_process_can_still_print_and_remove_its_lock() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs restic")]
 async fn nothing_is_forgotten_without_the_id_of_a_snapshot() {
     let root = tempfile::tempdir().unwrap();
     let restic = scripted(root.path(), ": >called");
@@ -122,6 +127,7 @@ async fn nothing_is_forgotten_without_the_id_of_a_snapshot() {
 }
 
 #[tokio::test]
+#[cfg_attr(not(full_tests), ignore = "needs restic")]
 async fn a_failed_or_partial_listing_is_not_an_empty_repository() {
     let root = tempfile::tempdir().unwrap();
 

@@ -76,7 +76,10 @@ fn ready_agents(nodes: &Value) -> impl Iterator<Item = &str> {
     };
     items(nodes, "items")
         .filter(is_ready)
-        .filter(|node| at(node, "/status/nodeInfo/containerRuntimeVersion").starts_with("trierarch://"))
+        .filter(|node| {
+            let runtime = at(node, "/status/nodeInfo/containerRuntimeVersion");
+            runtime.starts_with("trierarch://") && runtime != crate::cluster::simulated::node::RUNTIME
+        })
         .map(|node| str_field(&node["metadata"], "name"))
 }
 

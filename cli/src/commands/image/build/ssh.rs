@@ -108,6 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
+    #[cfg_attr(not(full_tests), ignore = "needs OpenSSH")]
     fn key_files_start_an_agent_and_a_socket_is_used_directly() {
         let directory = tempfile::tempdir().unwrap();
         let key = directory.path().join("a $key");
