@@ -55,8 +55,19 @@ pub struct Args {
 pub fn run(args: &Args) -> anyhow::Result<()> {
     super::cluster::kubeconfig::use_by_default(Some(args.data_dir.clone()));
     crate::rootless::relay_masters(&args.data_dir);
-    let code = invocation::block_on(explain(args)).map_err(|error| Exit::from_error(ERROR_EXIT_CODE, &error))?;
+    let code = invocation::block_on(explain(args))
+        .map_err(|error| Exit::from_error(ERROR_EXIT_CODE, &mention_stopped_cluster(error, &args.data_dir)))?;
     Exit::propagate(code)
+}
+
+fn mention_stopped_cluster(error: anyhow::Error, data_dir: &Path) -> anyhow::Error {
+    match crate::cluster::load(data_dir) {
+        Ok(Some(topology)) if crate::cluster::saved::supervisor(&topology).is_none() => anyhow::anyhow!(
+            "{error:#}\nThe local cluster is not running. If you meant that cluster, run: trierarch up{}",
+            crate::cluster::data_dir_option(data_dir)
+        ),
+        _ => error,
+    }
 }
 
 async fn explain(args: &Args) -> anyhow::Result<i32> {

@@ -142,7 +142,7 @@ fn make_private(data_dir: &Path) -> anyhow::Result<()> {
     restrict().map_err(|error| match error.kind() {
         io::ErrorKind::PermissionDenied if !nix::unistd::geteuid().is_root() => {
             anyhow::anyhow!(
-                "{} is accessible only to root. Try: sudo trierarch ...",
+                "this user cannot write to {}: choose another --data-dir, or try: sudo trierarch ...",
                 data_dir.display()
             )
         }

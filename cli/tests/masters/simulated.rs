@@ -98,6 +98,10 @@ fn a_simulated_cluster_survives_the_loss_of_its_leader_a_node_and_its_supervisor
     cluster.wait_for("up", |text| text.contains("simulated"));
     cluster.wait_for_pods(2);
 
+    cluster.run("rotate service-account-key");
+    cluster.run("stop");
+    cluster.assert_refused("why", "run: trierarch up");
+
     cluster.run("down --images");
     assert_eq!(std::fs::read_dir(cluster.0.path()).unwrap().count(), 0);
 }

@@ -9,6 +9,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::time::MissedTickBehavior;
 use trierarch_api::release::kubernetes_version;
+use trierarch_client::rotation::{APPLIED_ANNOTATION, WANTED_ANNOTATION};
 use trierarch_client::{Client, Error, PatchKind, Reflector};
 use trierarch_controlplane::envtest::nodes::{next_status, node};
 
@@ -65,11 +66,14 @@ async fn stay_ready(client: &Client, topology: &Topology, name: &str) {
         ticks.tick().await;
         let update = async {
             renew_lease(client, name).await?;
-            if !has_registered || !nodes.get("", name).is_some_and(|node| is_true(&node, "Ready")) {
-                register(client, name, &node_object(topology, name, Timestamp::now())).await?;
-                has_registered = true;
+            match nodes.get("", name) {
+                Some(node) if has_registered && is_true(&node, "Ready") => confirm_rotation(client, name, &node).await,
+                _ => {
+                    register(client, name, &node_object(topology, name, Timestamp::now())).await?;
+                    has_registered = true;
+                    Ok(())
+                }
             }
-            Ok::<(), Error>(())
         };
         if let Err(error) = update.await {
             tracing::warn!(%error, "Could not report the node as ready, retrying");
@@ -84,6 +88,17 @@ async fn renew_lease(client: &Client, name: &str) -> Result<Value, Error> {
         "spec": {"holderIdentity": name, "leaseDurationSeconds": 40, "renewTime": format!("{:.6}", Timestamp::now())},
     });
     client.patch(&path, PatchKind::Apply, &lease).await
+}
+
+/// Lets a rotation of the cluster's credentials continue. This node and its pods have none of their own.
+async fn confirm_rotation(client: &Client, name: &str, node: &Value) -> Result<(), Error> {
+    let annotations = &node["metadata"]["annotations"];
+    if annotations[APPLIED_ANNOTATION] != annotations[WANTED_ANNOTATION] {
+        let path = format!("/api/v1/nodes/{name}");
+        let patch = json!({"metadata": {"annotations": {APPLIED_ANNOTATION: annotations[WANTED_ANNOTATION]}}});
+        let _updated: Value = client.patch(&path, PatchKind::Merge, &patch).await?;
+    }
+    Ok(())
 }
 
 async fn register(client: &Client, name: &str, node: &Value) -> Result<Value, Error> {
