@@ -118,6 +118,9 @@ prepare_rust() {
 
 has_reference_lints() { is_reference_rust && cargo clippy --version >/dev/null 2>&1; }
 
+# The selection of ./test --full. It has the bugs that the simulator must find, which the quick build must not have.
+WORKSPACE=(--workspace --features=trierarch-sim/planted)
+
 # Makes cargo compile the workspace as ./test does, so that the scripts reuse each other's build.
 use_test_build() {
   has_reference_lints || export TRIERARCH_NO_LINTS=1

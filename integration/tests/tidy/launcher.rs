@@ -84,7 +84,7 @@ fn libclang_is_tried_and_packages_are_named_for_each_distribution() {
 
         id() { echo 1000; }
         package_manager() { echo "$chosen"; }
-        advice() { chosen=$1; prepare_compilers no-such-program:uidmap 2>&1; }
+        advice() { set +x; chosen=$1; prepare_compilers no-such-program:uidmap 2>&1; }
         [[ $(advice apt-get) = *'sudo apt-get install g++ clang libclang-dev uidmap' ]]
         [[ $(advice dnf) = *'sudo dnf install gcc-c++ clang clang-devel shadow-utils' ]]
         [[ $(advice pacman) = *'sudo pacman -S --needed gcc clang shadow' ]]

@@ -77,6 +77,7 @@ async fn compare() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[cfg_attr(not(full_tests), ignore = "needs iproute2 and a network namespace")]
 async fn the_sample_has_no_new_difference() {
     if !isolation::has_only_loopback() {
         return isolation::run_in_namespace("generated::the_sample_has_no_new_difference");
