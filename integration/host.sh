@@ -100,8 +100,8 @@ has_subordinate_ids() {
   getsubids "$(id -un)" >/dev/null 2>&1 || grep -qs -e "^$(id -un):" -e "^$(id -u):" /etc/subuid
 }
 
-# Prints why this user cannot run pods on this machine, or nothing. This is only a forecast from before the build.
-# `trierarch up` checks more, and prints the remedies.
+# obstacle_to_pods PROFILE: prints why this user cannot run pods on this machine, or nothing. PROFILE may be empty. This is
+# only a forecast from before the build. `trierarch up` checks more, and prints the remedies.
 obstacle_to_pods() {
   local namespaces=(--net --mount --pid --fork --mount-proc) bounding_set cap_sys_admin=21
   command -v unshare >/dev/null || return 0
@@ -115,7 +115,7 @@ obstacle_to_pods() {
       echo 'the cgroup file system is missing or read-only'
     fi
   elif grep -qsx 1 /proc/sys/kernel/apparmor_restrict_unprivileged_userns; then
-    grep -qsF "$(build_directory)/" /etc/apparmor.d/trierarch.local ||
+    grep -qsF "$(build_directory)/${1/dev/debug}" /etc/apparmor.d/trierarch.local ||
       echo 'AppArmor allows user namespaces only to programs with a profile'
   elif ! unshare --user --map-root-user true 2>/dev/null; then
     echo 'user namespaces cannot be created'
