@@ -97,6 +97,8 @@ pub(crate) struct Needs {
     only_reads_images: bool,
     /// Whether the command starts a simulated cluster.
     simulates: bool,
+    /// Whether the command has the option `--images`.
+    removes_images: bool,
 }
 
 impl Needs {
@@ -124,6 +126,7 @@ impl Needs {
             may_mean_root_cluster: options.value_source(DATA_DIR) == Some(ValueSource::DefaultValue)
                 && !(is_set(options, "images") && data_dir.exists()),
             simulates: is_set(options, "simulate"),
+            removes_images: is_set(options, "images"),
             only_reads_images: matches!(
                 (command, options.subcommand_name()),
                 ("images" | "history" | "push", _) | ("image", Some("export"))
@@ -161,7 +164,7 @@ impl Needs {
     fn join(&self, scope: Scope, starts_containers: bool) -> anyhow::Result<()> {
         let data_dir = &self.data_dir;
         let is_up = self.command == "up";
-        let is_simulated = matches!(crate::cluster::load(data_dir), Ok(Some(cluster)) if cluster.is_simulated());
+        let is_simulated = simulated::is_in(data_dir);
         if self.simulates || is_simulated && (is_up || self.usage == Some(Usage::Operator)) {
             return Ok(());
         }
@@ -180,9 +183,9 @@ impl Needs {
         };
         let Err(cause) = join::run_inside(data_dir, scope, starts_containers);
         let has_real_nodes = !is_simulated && (super::has_cluster(data_dir) || kept_volumes::are_kept(data_dir));
+        let removes_layers = self.removes_images && has_unpacked_layers(data_dir);
         match self.usage {
-            // Only unpacked images would need the namespaces.
-            Some(Usage::Teardown) if !has_real_nodes => Ok(()),
+            Some(Usage::Teardown) if !has_real_nodes && !removes_layers => Ok(()),
             Some(Usage::Owner(_)) if is_up => Err(simulated::offer(cause, data_dir)),
             Some(Usage::Owner(_)) if self.command == "raft" => Err(simulated::offer_loopback(&cause)),
             _ => Err(cause),
@@ -222,6 +225,12 @@ impl Needs {
             ),
         }
     }
+}
+
+/// Returns whether images have been unpacked. Their files may belong to the user's subordinate IDs.
+fn has_unpacked_layers(data_dir: &Path) -> bool {
+    let layers = std::fs::read_dir(data_dir.join("images/layers"));
+    layers.is_ok_and(|layers| layers.flatten().any(|layer| layer.file_name() != "empty"))
 }
 
 /// Returns the name of the owner of `path`, if it exists and belongs to another user.

@@ -47,6 +47,25 @@ fn command_for(packages: &[Package], has_program: impl Fn(&str) -> bool) -> Stri
 mod tests {
     use super::*;
 
+    /// The launcher names packages before this program is built, so it has its own table.
+    #[test]
+    fn the_launcher_uses_the_same_names() {
+        let packages = [Package::Nftables, Package::Slirp4netns, Package::Uidmap];
+        let names = |index: usize| packages.map(|package| package.names()[index]);
+
+        for (index, (manager, _)) in MANAGERS.iter().enumerate() {
+            let script = format!(
+                ". ../integration/host.sh; packages_for {manager} {}",
+                names(0).join(" ")
+            );
+            let output = std::process::Command::new("bash")
+                .args(["-c", &script])
+                .output()
+                .unwrap();
+            assert_eq!(String::from_utf8_lossy(&output.stdout).trim(), names(index).join("\n"));
+        }
+    }
+
     #[test]
     fn the_command_fits_the_package_manager() {
         let with = |manager: &str| command_for(&[Package::Uidmap, Package::Nftables], |program| program == manager);

@@ -78,7 +78,11 @@ async fn kill_orphans(topology: &Topology) {
     for host in topology.nodes.iter().chain(&topology.masters) {
         orphans.extend(ProcessId::load(&pid_file(&topology.run_dir(), &host.name)));
         // the supervisor may have been killed before it wrote the PID file
-        orphans.extend(processes_in_netns(&topology.netns(host)));
+        if topology.is_simulated() {
+            orphans.extend(processes_with_log(&topology.log(&host.name)));
+        } else {
+            orphans.extend(processes_in_netns(&topology.netns(host)));
+        }
     }
     for process in &orphans {
         process.signal(Signal::SIGKILL);
@@ -95,9 +99,23 @@ fn processes_in_netns(namespace: &Path) -> Vec<ProcessId> {
     let Some(namespace_id) = identity(namespace) else {
         return Vec::new();
     };
+    processes_where(|directory| identity(&directory.join("ns/net")) == Some(namespace_id))
+}
+
+/// Returns the processes that a supervisor has started with this log file.
+fn processes_with_log(log: &Path) -> Vec<ProcessId> {
+    let variable = [crate::log::FILE_VARIABLE.as_bytes(), log.as_os_str().as_encoded_bytes()].join(&b'=');
+    processes_where(|directory| {
+        let environment = std::fs::read(directory.join("environ"));
+        environment.is_ok_and(|all| all.split(|byte| *byte == 0).any(|each| each == variable))
+    })
+}
+
+/// Returns the processes whose directory in `/proc` satisfies a condition.
+fn processes_where(is_wanted: impl Fn(&Path) -> bool) -> Vec<ProcessId> {
     let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    pids.filter(|pid| identity(Path::new(&format!("/proc/{pid}/ns/net"))) == Some(namespace_id))
+    pids.filter(|pid| is_wanted(Path::new(&format!("/proc/{pid}"))))
         .filter_map(ProcessId::from_pid)
         .collect()
 }
@@ -105,6 +123,25 @@ fn processes_in_netns(namespace: &Path) -> Vec<ProcessId> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn processes_are_found_by_their_log_and_not_by_a_similar_one() {
+        use std::io::Read as _;
+        use std::process::{Command, Stdio};
+
+        let folder = tempfile::tempdir().unwrap();
+        let log = folder.path().join("m1.log");
+        let mut command = Command::new("sh");
+        command
+            .args(["-c", "echo; read line"])
+            .env(crate::log::FILE_VARIABLE, &log);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        child.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
+
+        assert_eq!(processes_with_log(&log), [ProcessId::from_pid(child.id()).unwrap()]);
+        assert_eq!(processes_with_log(&folder.path().join("m1")), []);
+        child.wait().unwrap();
+    }
 
     #[test]
     fn processes_are_found_by_their_namespace() {

@@ -15,11 +15,19 @@ use super::{data_dir_option, kept_volumes};
 pub(super) const API_PORT: u16 = 26443;
 pub(super) const PEER_PORT: u16 = 26444;
 
+pub(crate) const NO_POD_NETWORK: &str =
+    "simulated nodes have no pod network: omit the options for IPv6, encryption and address ranges";
+
 impl Topology {
     /// Returns whether the masters and nodes use the host's loopback addresses instead of network namespaces.
     pub(crate) fn is_simulated(&self) -> bool {
         self.gateway.is_loopback()
     }
+}
+
+/// Returns whether `data_dir` has a simulated cluster.
+pub(crate) fn is_in(data_dir: &Path) -> bool {
+    matches!(super::load(data_dir), Ok(Some(cluster)) if cluster.is_simulated())
 }
 
 /// Returns a loopback network in which no other cluster is running.
@@ -37,10 +45,7 @@ pub(crate) fn free_network() -> anyhow::Result<Ipv4Addr> {
 
 /// Checks that a simulated cluster can start.
 pub(super) fn check(topology: &Topology) -> anyhow::Result<()> {
-    ensure!(
-        topology.network_settings.is_none(),
-        "simulated nodes have no pod network: omit the options for IPv6, encryption and address ranges"
-    );
+    ensure!(topology.network_settings.is_none(), NO_POD_NETWORK);
     ensure!(
         !kept_volumes::are_kept(&topology.data_dir),
         "{} holds the volumes of an earlier cluster, which simulated nodes cannot use: choose another --data-dir",

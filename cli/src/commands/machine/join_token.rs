@@ -22,7 +22,14 @@ pub struct Args {
 /// Returns this machine's master with the cluster's current ranges. If the cluster does not respond, the master's own
 /// options remain, and a machine that joins with them learns an added IPv6 range afterwards.
 pub(super) fn master(data_dir: &Path) -> anyhow::Result<Instance> {
-    let mut master = Instance::master(data_dir)?;
+    let mut master = Instance::master(data_dir).map_err(|error| match crate::cluster::load(data_dir) {
+        Ok(Some(_)) => anyhow::anyhow!(
+            "{} holds a local cluster, which other machines cannot join: add nodes to it with trierarch stop and \
+             trierarch up --nodes N, or create a cluster of real machines with trierarch server --init",
+            data_dir.display()
+        ),
+        _ => error,
+    })?;
     let stored = crate::invocation::block_on(async {
         let client = master.client().await?;
         tokio::time::timeout(TIMEOUT, crate::commands::network::settings::get(&client)).await?

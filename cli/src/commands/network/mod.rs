@@ -55,7 +55,7 @@ enum Switch {
 /// Fails if no master is reachable, a master rejects the change, or the nodes do not apply it in time.
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let data_dir = std::path::absolute(&args.data_dir)?;
-    let is_simulated = matches!(crate::cluster::load(&data_dir), Ok(Some(local)) if local.is_simulated());
+    let is_simulated = crate::cluster::simulated::is_in(&data_dir);
     anyhow::ensure!(
         !is_simulated,
         "the cluster in {} has simulated nodes, which have no pod network",

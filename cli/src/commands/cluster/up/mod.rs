@@ -107,7 +107,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
         time: jiff::Timestamp::now(),
     };
     let data_dir = std::path::absolute(&args.data_dir)?;
-    let start = Start {
+    let mut start = Start {
         overrides: ClusterOverrides {
             name: args.name.clone(),
             masters: args.masters,
@@ -141,6 +141,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
                 if !args.empty_if_damaged {
                     return Err(damage::explain(&data_dir, &error));
                 }
+                start.simulate |= simulated::is_in(&data_dir);
                 quarantine_cluster(&data_dir, &error)?;
                 start.attempt(&data_dir, &mut dir_lock).await
             }
@@ -241,6 +242,8 @@ impl Start {
                 "the cluster in {} has real nodes: omit --simulate, or choose another --data-dir",
                 data_dir.display()
             );
+            let changes_network = !self.overrides.pod_network.refusals(&previous.settings()).is_empty();
+            ensure!(!(previous.is_simulated() && changes_network), simulated::NO_POD_NETWORK);
             return Ok(self.overrides.resume(previous, self.machine)?);
         }
 

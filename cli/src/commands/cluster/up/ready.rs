@@ -22,6 +22,8 @@ use crate::commands::raft::members;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The error text for `EOPNOTSUPP`, which the kernel returns for a link type whose module is not loaded.
 const NOT_SUPPORTED: &str = "(os error 95)";
+/// The errors with which a kernel refuses namespaces, links and cgroups: that one, `EPERM`, `EACCES` and `EROFS`.
+const REFUSALS: [&str; 4] = [NOT_SUPPORTED, "(os error 1)", "(os error 13)", "(os error 30)"];
 /// How long to wait for an unreachable master once everything else is ready.
 const STRAGGLER_TIMEOUT: Duration = Duration::from_secs(20);
 /// The interval between checks for removed masters while the cluster is not ready.
@@ -137,7 +139,8 @@ pub async fn wait(topology: &Topology, began: StartTime, time_limit: Duration) -
                     ""
                 };
                 let error = anyhow!("{reason}{hint}; see {}", log.display());
-                return Err(PodsCannotRun(error).into());
+                let is_refused = REFUSALS.iter().any(|refusal| reason.contains(refusal));
+                return Err(if is_refused { PodsCannotRun(error).into() } else { error });
             }
             let readiness = check_readiness(&client, began.time).await;
             has_served |= readiness.api_ready;
