@@ -59,6 +59,8 @@ fn the_server_has_the_records_of_both_families() {
         };
         let sockets = DnsServer::bind(SocketAddr::new(parse(DNS), 53)).await.unwrap();
         let server = DnsServer::serve_of(config, vec![sockets], tokio::sync::watch::channel(zone()).1).unwrap();
+        // The kernel adds the local route of an IPv6 address from a work queue. An earlier query would be forwarded.
+        crate::floating::until(|| sh(&site.node, &format!("ip route get {DNS}")).starts_with("local"));
         for (name, kind, expected) in [
             ("web.n.svc.c.", A, "10.96.0.7"),
             ("web.n.svc.c.", AAAA, "fd00:10:96::7"),
