@@ -64,6 +64,18 @@ pub(crate) fn restore(target: &Target, revision: u64) -> String {
     format!("trierarch undo {object} --to-revision {revision}")
 }
 
+/// Returns the advice for a deleted object that exists again, if it is a claim.
+pub(crate) fn replaced_claim_advice(target: &Target) -> Option<String> {
+    (target.group_kind() == ("", "PersistentVolumeClaim")).then(|| {
+        format!(
+            "If a StatefulSet or a tool has created {target} again, it is empty. To get the former data while it is kept, \
+             stop the workload, delete the new claim, and restore the former one with `trierarch undo {} \
+             --to-revision REVISION` or `trierarch kept restore NAME`.",
+            arguments(std::slice::from_ref(target))
+        )
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

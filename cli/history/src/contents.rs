@@ -9,8 +9,7 @@ use trierarch_api::json::{at, items, str_field};
 use trierarch_client::Client;
 
 use crate::changes::COMMAND_GAP;
-use crate::error::Error;
-use crate::prepare::is_forbidden;
+use crate::error::{Error, is_forbidden};
 use crate::read::{self, Deletion};
 use crate::target::Target;
 use crate::versions::{Change, History, Version};

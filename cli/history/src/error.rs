@@ -1,5 +1,8 @@
 //! The reasons why history cannot be read or a change cannot be undone.
 
+use trierarch_api::Reason;
+
+use crate::command;
 use crate::target::Target;
 use crate::versions::Reach;
 
@@ -48,5 +51,9 @@ pub enum Error {
 }
 
 fn claim_advice(target: &Target) -> String {
-    crate::kept::replaced_claim_advice(target).map_or_else(String::new, |advice| format!(". {advice}"))
+    command::replaced_claim_advice(target).map_or_else(String::new, |advice| format!(". {advice}"))
+}
+
+pub(crate) fn is_forbidden(error: &trierarch_client::Error) -> bool {
+    error.reason() == Some(Reason::Forbidden)
 }

@@ -11,9 +11,8 @@ use trierarch_api::volumes::built_in_node;
 use trierarch_client::{Client, Request};
 
 use crate::content::remove;
-use crate::error::Error;
+use crate::error::{Error, is_forbidden};
 use crate::plan::{Plan, Step};
-use crate::prepare::is_forbidden;
 use crate::target::Target;
 use crate::versions::History;
 use crate::{command, read, recreate};
@@ -21,18 +20,6 @@ use crate::{command, read, recreate};
 /// How often, and at which interval, a volume is read while the controller has yet to notice that its claim is gone.
 const RELEASE_ATTEMPTS: u32 = 100;
 const RELEASE_PAUSE: Duration = Duration::from_millis(100);
-
-/// Returns the advice for a deleted object that exists again, if it is a claim.
-pub(crate) fn replaced_claim_advice(target: &Target) -> Option<String> {
-    (target.group_kind() == ("", "PersistentVolumeClaim")).then(|| {
-        format!(
-            "If a StatefulSet or a tool has created {target} again, it is empty. To get the former data while it is kept, \
-             stop the workload, delete the new claim, and restore the former one with `trierarch undo {} \
-             --to-revision REVISION` or `trierarch kept restore NAME`.",
-            command::arguments(std::slice::from_ref(target))
-        )
-    })
-}
 
 /// Reads a deleted claim's volume, once the controller has decided whether to keep its data.
 pub(crate) async fn released(client: &Client, volume: &Target) -> Result<Option<Value>, trierarch_client::Error> {

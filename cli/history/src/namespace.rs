@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use trierarch_api::json::{at, has, items};
 
+use crate::command;
 use crate::content::{group_kind, is_same, is_terminating};
 use crate::plan::{Plan, controller};
 use crate::read::Deletion;
@@ -99,7 +100,7 @@ pub(crate) fn add_contents(plan: &mut Plan, mut contents: Vec<Deletion>) {
             controlled += 1;
         } else if *is_recreated {
             existing += 1;
-            plan.warnings.extend(crate::kept::replaced_claim_advice(target));
+            plan.warnings.extend(command::replaced_claim_advice(target));
         } else {
             add_deleted(plan, target, object);
         }

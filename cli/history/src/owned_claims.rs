@@ -8,13 +8,12 @@ use trierarch_api::json::{at, items};
 use trierarch_api::kept::is_kept_name;
 use trierarch_client::Client;
 
-use crate::error::Error;
+use crate::error::{Error, is_forbidden};
 use crate::namespace::{self, Stage};
 use crate::plan::{Plan, Step};
-use crate::prepare::is_forbidden;
 use crate::read::{self, Deletion};
 use crate::target::Target;
-use crate::{kept, recreate};
+use crate::{command, recreate};
 
 /// The claims of a namespace after a StatefulSet was deleted.
 struct Claims {
@@ -95,7 +94,7 @@ fn add_steps(plan: &mut Plan, set: &Step, uid: &str, claims: Claims) -> Result<(
         match items(&claims.present, "items").find(|claim| at(claim, "/metadata/name") == target.name) {
             None => namespace::add_deleted(&mut added, target, object),
             Some(claim) if is_kept_name(at(claim, "/spec/volumeName")) => {}
-            Some(_) => added.warnings.extend(kept::replaced_claim_advice(target)),
+            Some(_) => added.warnings.extend(command::replaced_claim_advice(target)),
         }
     }
     if !added.steps.is_empty()

@@ -3,19 +3,18 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
-use trierarch_api::Reason;
 use trierarch_api::json::{at, has, str_field, unset};
-use trierarch_client::{Client, Error as ClientError};
+use trierarch_client::Client;
 
 use crate::content::{apply_difference, group_kind, is_terminating};
 use crate::contents::{self, Preceding};
-use crate::error::Error;
+use crate::error::{Error, is_forbidden};
 use crate::plan::{Plan, Step};
 use crate::read::{self, Deletion};
 use crate::recreate::{self, VolumeState};
 use crate::target::Target;
 use crate::versions::Version;
-use crate::{discovery, helm, kept, managers, namespace, owned_claims, reinstalled, restart};
+use crate::{command, discovery, helm, kept, managers, namespace, owned_claims, reinstalled, restart};
 
 /// Plans to undo the last change of an object, or to restore its version at `to_revision`. Nothing is written.
 ///
@@ -55,7 +54,7 @@ pub(crate) async fn with_restarts(
             .iter()
             .all(|step| step.before.as_ref().is_some_and(is_replacement))
     {
-        plan.warnings.extend(kept::replaced_claim_advice(target));
+        plan.warnings.extend(command::replaced_claim_advice(target));
     }
     if let Some(name) = &target.namespace {
         let warning = Box::pin(former_namespace_warning(client, name, plan.restores)).await?;
@@ -120,10 +119,6 @@ pub(crate) async fn restore_releases(client: &Client, plan: &mut Plan) -> Result
         }
     }
     Ok(())
-}
-
-pub(crate) fn is_forbidden(error: &ClientError) -> bool {
-    error.reason() == Some(Reason::Forbidden)
 }
 
 /// Warns if a revision is from an earlier namespace of the same name, because the present one may have other users.

@@ -5,7 +5,7 @@ use trierarch_api::ApiError;
 use trierarch_api::json::{items, items_mut, unset};
 
 use crate::content::{group_kind, remove, remove_generated, without_bookkeeping};
-use crate::safeguards::is_condition_taint;
+use crate::safeguards::{is_condition_taint, remove_claim_uid};
 
 /// What has become of the volume of a deleted claim.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -90,10 +90,6 @@ pub(crate) fn volume_state(claim: &Value, volume: Option<&Value>) -> VolumeState
     } else {
         VolumeState::Lost
     }
-}
-
-pub(crate) fn remove_claim_uid(volume: &mut Value) {
-    remove(volume, "/spec/claimRef", &["uid", "resourceVersion"]);
 }
 
 /// Returns the field of a Service whose address or port the server has refused as being in use.

@@ -7,9 +7,8 @@ use serde_json::Value;
 use trierarch_api::json::{at, items};
 use trierarch_client::Client;
 
-use crate::error::Error;
+use crate::error::{Error, is_forbidden};
 use crate::plan::{Plan, Step};
-use crate::prepare::is_forbidden;
 use crate::target::Target;
 use crate::{helm, read};
 

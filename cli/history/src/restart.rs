@@ -8,9 +8,8 @@ use trierarch_api::json::{at, has, items, members, str_field};
 use trierarch_client::{Client, PatchKind};
 
 use crate::command;
-use crate::error::Error;
+use crate::error::{Error, is_forbidden};
 use crate::plan::Step;
-use crate::prepare::is_forbidden;
 use crate::target::Target;
 
 const WORKLOADS: [(&str, &str); 3] = [

@@ -8,7 +8,6 @@ use trierarch_api::volumes::{DIRECTORY_STATE, built_in_node};
 use trierarch_api::{backups, kept, transfer};
 
 use crate::content::{group_kind, remove};
-use crate::recreate::remove_claim_uid;
 
 /// Gives the fields of `after` that describe the present state of a volume or a node their current values.
 pub(crate) fn keep_present_state(current: &Value, after: &mut Value) {
@@ -152,6 +151,10 @@ fn has_other_pods(spec: &Value, other: &Value) -> bool {
 fn ordinals(spec: &Value) -> Range<i64> {
     let start = number(&spec["ordinals"], "start");
     start..start.saturating_add(number(spec, "replicas"))
+}
+
+pub(crate) fn remove_claim_uid(volume: &mut Value) {
+    remove(volume, "/spec/claimRef", &["uid", "resourceVersion"]);
 }
 
 #[cfg(test)]

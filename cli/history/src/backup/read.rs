@@ -8,7 +8,7 @@ use trierarch_client::{Client, Error};
 use super::claims::has_data;
 use super::model::{Cluster, Options, Plan, RestoreError, is_claim, is_restored_from, name};
 use crate::discovery;
-use crate::prepare::is_forbidden;
+use crate::error::is_forbidden;
 use crate::read::current;
 use crate::target::Target;
 

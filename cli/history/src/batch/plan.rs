@@ -11,7 +11,7 @@ use crate::error::Error;
 use crate::namespace::{self, Stage};
 use crate::plan::Plan;
 use crate::target::Target;
-use crate::{helm, managers, safeguards};
+use crate::{command, helm, managers, safeguards};
 
 /// The first and the last of the changes of one object that are taken back.
 struct Span<'a> {
@@ -80,7 +80,7 @@ pub(super) fn add_steps(
                         .any(|name| current["spec"]["volumeName"] == *name)
                 };
                 if former_volume.is_some_and(|name| !is_restored(name)) {
-                    plan.warnings.extend(crate::kept::replaced_claim_advice(target));
+                    plan.warnings.extend(command::replaced_claim_advice(target));
                 }
             }
             (Some(_), None) if namespace::is_created_by_controller(wanted) => controlled += 1,

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::SignedDuration;
 
+use super::group::{ChangedObject, Group, GroupId};
 use super::record::Record;
-use super::{ChangedObject, Group, GroupId};
 use crate::helm;
 use crate::target::Target;
 use crate::versions::Change;

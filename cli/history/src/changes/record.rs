@@ -6,8 +6,7 @@ use trierarch_api::json::{at, str_field};
 use trierarch_client::Client;
 
 use crate::content::{is_same, is_terminating};
-use crate::error::Error;
-use crate::prepare::is_forbidden;
+use crate::error::{Error, is_forbidden};
 use crate::read::{self, Deletion, Pages};
 use crate::target::Target;
 use crate::versions::Reach;
