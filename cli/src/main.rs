@@ -146,15 +146,15 @@ enum CliCommand {
     /// Open the web UI in a browser, with the rights of your kubeconfig
     Ui(commands::ui::Args),
     /// Back up and restore namespaces with their data (for the cluster's store, see `raft backup`)
-    Backup(trierarch_kubectl::BackupArgs),
+    Backup(trierarch_data_commands::backup::Args),
     /// List the recent changes by people and tools, grouped into the commands that made them
-    Changes(trierarch_kubectl::ChangesArgs),
+    Changes(trierarch_data_commands::changes::Args),
     /// Take back a command, or restore earlier versions of objects, deleted objects or a namespace
-    Undo(trierarch_kubectl::UndoArgs),
+    Undo(trierarch_data_commands::undo::Args),
     /// List, restore or purge the data that is kept of deleted PersistentVolumeClaims
-    Kept(trierarch_kubectl::KeptArgs),
+    Kept(trierarch_data_commands::kept::Args),
     /// Move the data of a PersistentVolumeClaim, or of all claims of a node, to another node
-    Move(trierarch_kubectl::MoveArgs),
+    Move(trierarch_data_commands::move_claims::Args),
     /// Inspect and manage the Raft group that replicates the store
     Raft(commands::raft::Args),
     /// Show the pod network, add IPv6 to it, or encrypt it
@@ -407,11 +407,11 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::RunKeeper(args) => commands::container::run::run_monitor(&args),
         CliCommand::Kubectl(args) => trierarch_kubectl::run(args),
         CliCommand::Why(args) => commands::why::run(&args),
-        CliCommand::Backup(args) => trierarch_kubectl::backup(&args),
-        CliCommand::Changes(args) => trierarch_kubectl::changes(&args),
-        CliCommand::Undo(args) => trierarch_kubectl::undo(&args),
-        CliCommand::Kept(args) => trierarch_kubectl::kept(&args),
-        CliCommand::Move(args) => trierarch_kubectl::move_claims(&args),
+        CliCommand::Backup(args) => trierarch_data_commands::backup::run(&args),
+        CliCommand::Changes(args) => trierarch_data_commands::changes::run(&args),
+        CliCommand::Undo(args) => trierarch_data_commands::undo::run(&args),
+        CliCommand::Kept(args) => trierarch_data_commands::kept::run(&args),
+        CliCommand::Move(args) => trierarch_data_commands::move_claims::run(&args),
         CliCommand::Ui(args) => commands::ui::run(&args),
         CliCommand::Raft(args) => commands::raft::run(&args),
         CliCommand::Network(args) => commands::network::run(&args),

@@ -1,16 +1,7 @@
-//! Released items that this workspace no longer uses.
+//! Released items that this workspace no longer uses. Only this file may use `trierarch_data_commands`.
 
-use crate::discovery::{Resource, escape};
-
-impl Resource {
-    /// Returns the URL path of an object, or of the collection if `name` is empty.
-    #[deprecated(note = "an empty name addresses the whole collection, so check the name before a write")]
-    pub fn path(&self, namespace: Option<&str>, name: &str) -> String {
-        let collection = self.collection_path(namespace);
-        if name.is_empty() {
-            collection
-        } else {
-            format!("{collection}/{}", escape(name))
-        }
-    }
-}
+pub use trierarch_data_commands::backup::{Args as BackupArgs, run as backup};
+pub use trierarch_data_commands::changes::{Args as ChangesArgs, run as changes};
+pub use trierarch_data_commands::kept::{Args as KeptArgs, run as kept};
+pub use trierarch_data_commands::move_claims::{Args as MoveArgs, run as move_claims};
+pub use trierarch_data_commands::undo::{Args as UndoArgs, run as undo};

@@ -3,6 +3,7 @@
 use trierarch_api::{ApiError, Reason};
 use trierarch_client::Error as ClientError;
 use trierarch_console::exit::Exit;
+pub use trierarch_session::errors::as_api_error;
 
 /// A usage error on the command line.
 #[derive(Debug, thiserror::Error)]
@@ -23,11 +24,6 @@ pub struct Many(pub Vec<anyhow::Error>);
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct Plain(pub String);
-
-/// The error for a name that matches no resource type.
-#[derive(Debug, thiserror::Error)]
-#[error("the server doesn't have a resource type {0:?}")]
-pub struct NoResource(pub String);
 
 /// Combines errors into one result, which is `Ok` if there are none.
 ///
@@ -51,14 +47,6 @@ pub fn with_source(error: anyhow::Error, operation: &str, source: Option<&str>) 
         }
         Ok(other) => anyhow::anyhow!("error when {operation} {source:?}: {other}"),
         Err(other) => anyhow::anyhow!("error when {operation} {source:?}: {other:#}"),
-    }
-}
-
-/// Returns the API server's error response, if the error is one.
-pub fn as_api_error(error: &anyhow::Error) -> Option<&ApiError> {
-    match error.downcast_ref::<ClientError>() {
-        Some(ClientError::Api(refused)) => Some(refused),
-        _ => error.downcast_ref::<ApiError>(),
     }
 }
 

@@ -3,37 +3,33 @@
 //!
 //! Each command is a file in `commands` with its arguments, validation and `run`. Logic that needs no server is in
 //! testable functions: [`print`] and [`describe`] turn objects into text, [`select`] turns arguments into API paths,
-//! [`manifest`] turns files into objects, and [`three_way`] turns files and live objects into patches. [`fallback`]
-//! passes unsupported commands to a real kubectl.
+//! and [`three_way`] turns files and live objects into patches. [`fallback`] passes unsupported commands to a real
+//! kubectl. The connection, the global flags and the reading of files are in `trierarch-session`.
 
 #![allow(
     unreachable_pub,
     reason = "all modules are private, so pub means visible in this crate"
 )]
 
-mod bool_flag;
 mod commands;
 mod config;
 mod deletion;
 mod deprecated;
 mod describe;
-mod discovery;
 mod drain;
 mod errors;
 mod fallback;
-mod globals;
+#[cfg(test)]
+mod fixtures;
 mod last_applied;
 mod local_cluster;
-mod manifest;
 mod mutate;
-mod path_segment;
 mod pods;
 mod print;
 mod raw;
 mod recreate;
 mod remote;
 mod select;
-mod session;
 mod three_way;
 mod waiting;
 
@@ -44,21 +40,19 @@ use std::process::ExitCode;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 pub use commands::apply::{apply_object, check_object, last_applied_object};
-pub use commands::backup::{Args as BackupArgs, run as backup};
-pub use commands::changes::{Args as ChangesArgs, run as changes};
 pub use commands::create::job_from_cron_job;
-pub use commands::kept::{Args as KeptArgs, run as kept};
-pub use commands::move_claims::{Args as MoveArgs, run as move_claims};
 pub use commands::port_target::PortTarget;
-pub use commands::undo::{Args as UndoArgs, run as undo};
 pub use describe::generic::label as field_label;
 pub use describe::pod::probe as describe_probe;
-pub use discovery::{Discovery, Resource, escape};
 pub use drain::DrainConcerns;
-pub use globals::Globals;
-pub use local_cluster::{local_kubeconfig, set_local_kubeconfig};
-pub use manifest::{document_objects, documents};
-pub use session::{Session, parse_warnings};
+pub use trierarch_client::warning::parse_warnings;
+pub use trierarch_session::discovery::{Discovery, Resource};
+pub use trierarch_session::globals::Globals;
+pub use trierarch_session::local_cluster::{local_kubeconfig, set_local_kubeconfig};
+pub use trierarch_session::manifest::{document_objects, documents};
+pub use trierarch_session::{Session, escape};
+
+pub use crate::deprecated::*;
 
 /// Arguments of `kubectl`.
 #[derive(clap::Args, Debug)]
@@ -538,6 +532,8 @@ fn edit_distance(left: &str, right: &str) -> usize {
 
 #[cfg(test)]
 mod tests {
+    use clap::ArgAction;
+
     use super::*;
 
     #[test]
@@ -624,5 +620,31 @@ mod tests {
                 Program::try_parse_from(words).expect_err("it cannot be read")
             );
         }
+    }
+
+    #[test]
+    fn every_boolean_flag_of_kubectl_takes_a_value() {
+        let mut pending = vec![kubectl()];
+        while let Some(command) = pending.pop() {
+            for flag in command.get_arguments() {
+                let is_plain = matches!(flag.get_action(), ArgAction::SetTrue | ArgAction::SetFalse);
+                assert!(!is_plain, "{flag:?} of {} needs bool_flag", command.get_name());
+            }
+            pending.extend(command.get_subcommands().cloned());
+        }
+    }
+
+    #[test]
+    fn the_last_value_of_a_repeated_flag_counts() {
+        let matches = kubectl().get_matches_from(["kubectl", "get", "pods", "-Aw", "--watch=false"]);
+        let get = matches.subcommand_matches("get").unwrap();
+        assert_eq!(
+            ["watch", "all_namespaces"].map(|flag| get.get_flag(flag)),
+            [false, true]
+        );
+    }
+
+    fn kubectl() -> clap::Command {
+        <Args as clap::Args>::augment_args(clap::Command::new("kubectl"))
     }
 }

@@ -6,10 +6,9 @@ use anyhow::bail;
 use serde_json::Value;
 use trierarch_client::{PatchKind, Request};
 use trierarch_console::output::emit;
+use trierarch_session::{Session, escape};
 
-use super::discovery::escape;
 use super::print::{OutputArgs, Printer, name};
-use super::session::Session;
 
 /// `--dry-run`.
 #[derive(clap::Args, Clone, Debug, Default)]

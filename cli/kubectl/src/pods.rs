@@ -5,12 +5,11 @@ use std::time::Duration;
 use anyhow::bail;
 use serde_json::Value;
 use trierarch_console::output::note;
+use trierarch_session::manifest::FileArgs;
+use trierarch_session::path_segment::Name;
+use trierarch_session::{Session, escape};
 
-use super::discovery::escape;
-use super::manifest::FileArgs;
-use super::path_segment::Name;
 use super::select::{self, FetchedObject, ListFilter, Selector, Targets};
-use super::session::Session;
 use super::waiting::{self, CheckOutcome};
 
 /// The annotation that names the container to use when none is specified.

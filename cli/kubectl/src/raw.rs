@@ -4,10 +4,10 @@ use anyhow::{Context as _, bail, ensure};
 use trierarch_client::Request;
 use trierarch_console::output::emit_bytes;
 use trierarch_console::text_file;
+use trierarch_session::Session;
+use trierarch_session::manifest::FileArgs;
 
-use crate::manifest::FileArgs;
 use crate::mutate::DryRun;
-use crate::session::Session;
 
 /// Sends the request and prints the response.
 ///

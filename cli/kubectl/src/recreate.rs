@@ -12,12 +12,12 @@ use serde_json::Value;
 use trierarch_api::Reason;
 use trierarch_api::json::items;
 use trierarch_console::output::note;
+use trierarch_session::Session;
 
 use crate::deletion::Deletion;
 use crate::errors;
 use crate::mutate::{self, DryRun};
 use crate::select::FetchedObject;
-use crate::session::Session;
 use crate::waiting::DELETION_TIMEOUT;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

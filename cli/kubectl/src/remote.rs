@@ -11,10 +11,9 @@ use trierarch_client::upgrade::Frame;
 use trierarch_console::exit::Exit;
 use trierarch_console::output::note;
 use trierarch_console::terminal::{self, Raw};
+use trierarch_session::{Session, escape};
 
-use super::discovery::escape;
 use super::errors::Plain;
-use super::session::Session;
 
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;

@@ -7,11 +7,10 @@ use futures::StreamExt as _;
 use serde_json::Value;
 use trierarch_api::Reason;
 use trierarch_client::{Request, watch};
+use trierarch_session::{Session, escape};
 
-use super::discovery::escape;
 use super::errors::{self, Plain};
 use super::select::FetchedObject;
-use super::session::Session;
 
 /// How long a deletion is awaited if `--timeout` is not set: one week.
 pub(crate) const DELETION_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);

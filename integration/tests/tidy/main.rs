@@ -2,6 +2,7 @@
 //! the links between documents, and that docs/ARCHITECTURE.md lists every crate.
 
 mod dependencies;
+mod import_cycles;
 mod json_keys;
 mod launcher;
 mod links;
@@ -265,6 +266,17 @@ fn only_the_simulator_program_links_the_simulator() {
     assert_eq!(users, [root().join("cli/src/bin/trierarch-simulator.rs")]);
 }
 
+/// kubectl depends on the data commands only to keep their released paths.
+#[test]
+fn kubectl_only_re_exports_the_data_commands() {
+    let source = root().join("cli/kubectl/src");
+    let users: Vec<_> = sources()
+        .into_iter()
+        .filter(|path| path.starts_with(&source) && product_code(path).contains("trierarch_data_commands"))
+        .collect();
+    assert_eq!(users, [source.join("deprecated.rs")]);
+}
+
 /// Returns a file's code without its comments and tests.
 fn product_code(path: &Path) -> String {
     let content = text(path);
@@ -329,7 +341,7 @@ fn crates_depend_only_on_allowed_workspace_crates() {
             &["trierarch-api", "trierarch-client", "trierarch-console"],
         ),
         (
-            "cli/kubectl/Cargo.toml",
+            "cli/session/Cargo.toml",
             &[
                 "trierarch-api",
                 "trierarch-client",
@@ -337,6 +349,28 @@ fn crates_depend_only_on_allowed_workspace_crates() {
                 "trierarch-history",
                 "trierarch-primitives",
                 "trierarch-transport",
+            ],
+        ),
+        (
+            "cli/data-commands/Cargo.toml",
+            &[
+                "trierarch-api",
+                "trierarch-client",
+                "trierarch-console",
+                "trierarch-history",
+                "trierarch-session",
+            ],
+        ),
+        (
+            "cli/kubectl/Cargo.toml",
+            &[
+                "trierarch-api",
+                "trierarch-client",
+                "trierarch-console",
+                "trierarch-data-commands",
+                "trierarch-history",
+                "trierarch-primitives",
+                "trierarch-session",
             ],
         ),
         ("node-agent/runtime/Cargo.toml", &["trierarch-primitives"]),

@@ -7,10 +7,10 @@ use std::time::Duration;
 use clap::{Arg, Command};
 use serde_json::Value;
 use trierarch_console::output::emit;
+use trierarch_session::Session;
+use trierarch_session::globals::{Globals, kubeconfig_paths};
 
 use crate::config;
-use crate::globals::Globals;
-use crate::session::Session;
 
 /// The maximum time spent fetching completion candidates.
 const TIMEOUT: Duration = Duration::from_secs(2);
@@ -283,7 +283,7 @@ async fn candidates(globals: &Globals, source: CompletionSource) -> anyhow::Resu
         CompletionSource::Words(words) => Ok(words),
         CompletionSource::Files => Ok(Vec::new()),
         CompletionSource::Contexts => {
-            let all = config::merge_raw(&config::paths(globals))?;
+            let all = config::merge_raw(&kubeconfig_paths(globals))?;
             Ok(all["contexts"]
                 .as_array()
                 .into_iter()

@@ -7,10 +7,10 @@ use base64::Engine as _;
 use serde_json::{Map, Value, json};
 use trierarch_console::output::{emit, line};
 use trierarch_console::tabs;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::globals::{GivenInsecure, Globals, kubeconfig_paths};
 
-use crate::bool_flag::BoolFlag as _;
 use crate::config;
-use crate::globals::{GivenInsecure, Globals};
 use crate::print::{OutputArgs, yaml};
 
 /// Arguments of `config`.
@@ -141,7 +141,7 @@ fn entry<'a>(config: &'a Value, section: &str, name: &str) -> Option<&'a Value> 
 /// Returns an error, worded as in kubectl, if an argument is invalid, an entry does not exist, or a file cannot be read
 /// or written.
 pub fn run(globals: &Globals, args: Args) -> anyhow::Result<()> {
-    let paths = config::paths(globals);
+    let paths = kubeconfig_paths(globals);
     let merged = config::merge_raw(&paths)?;
     let current = globals
         .context

@@ -1,6 +1,5 @@
 //! The kubectl commands, one module per command or group of related commands.
 
-pub mod backup;
 pub mod completion;
 pub mod config;
 mod containers;
@@ -12,6 +11,6 @@ mod workloads;
 
 // The folders only group the files. Their modules are used through these paths.
 pub use self::containers::{copy, exec, logs, port_forward, port_target};
-pub use self::inspect::{auth, changes, describe, explain, get, history, info, top, wait};
-pub use self::modify::{apply, delete, diff, kept, label, move_claims, patch, replace, undo};
+pub use self::inspect::{auth, describe, explain, get, history, info, top, wait};
+pub use self::modify::{apply, delete, diff, label, patch, replace};
 pub use self::workloads::{rollout, run, scale, set};

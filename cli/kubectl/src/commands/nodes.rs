@@ -8,15 +8,15 @@ use trierarch_api::Reason;
 use trierarch_client::{PatchKind, Request};
 use trierarch_console::duration;
 use trierarch_console::output::{line, note};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::manifest::FileArgs;
 
-use crate::bool_flag::BoolFlag as _;
 use crate::deletion::Deletion;
 use crate::drain::DrainConcerns;
-use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
 use crate::print::OutputArgs;
 use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, Selector, Targets};
-use crate::session::Session;
 use crate::{errors, waiting};
 
 /// The delay before retrying an eviction that a disruption budget has blocked.

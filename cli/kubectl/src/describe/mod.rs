@@ -11,11 +11,10 @@ pub mod workload;
 
 use serde_json::Value;
 use trierarch_console::{clock, tabs};
+use trierarch_session::{Session, escape};
 
-use super::discovery::escape;
 use super::pods;
 use super::select::{self, FetchedObject, ListFilter, Selector};
-use super::session::Session;
 
 /// Returns the description of an object.
 ///

@@ -1,26 +1,18 @@
 //! `-o name`: `pod/x`, `deployment.apps/y`.
 
 use serde_json::Value;
+use trierarch_session::discovery::qualified_kind;
 
 /// Returns `kind.group/name` for an object, with the kind in lower case.
 pub fn name(object: &Value) -> String {
     let name = object["metadata"]["name"].as_str().unwrap_or_default();
     format!(
         "{}/{name}",
-        kind(
+        qualified_kind(
             object["apiVersion"].as_str().unwrap_or_default(),
             object["kind"].as_str().unwrap_or_default()
         )
     )
-}
-
-/// Returns the lower-case kind with its group, such as `pod` or `deployment.apps`.
-pub fn kind(api_version: &str, kind: &str) -> String {
-    let kind = kind.to_lowercase();
-    match api_version.split_once('/') {
-        Some((group, _)) if !group.is_empty() => format!("{kind}.{group}"),
-        _ => kind,
-    }
 }
 
 #[cfg(test)]

@@ -5,10 +5,10 @@ use serde_json::{Value, json};
 use trierarch_console::go_template::GoTemplate;
 use trierarch_console::json;
 use trierarch_console::jsonpath::JsonPath;
+use trierarch_session::bool_flag::BoolFlag as _;
 
 use super::custom_columns::CustomColumns;
 use super::{name, yaml};
-use crate::bool_flag::BoolFlag as _;
 
 /// The output flags of commands that print objects.
 #[derive(clap::Args, Clone, Debug, Default)]

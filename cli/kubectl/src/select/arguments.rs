@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
+use trierarch_session::discovery::{Discovery, Resource};
+use trierarch_session::path_segment::Name;
 
 use super::list::ListFilter;
 use super::object::ObjectSelection;
-use crate::discovery::{Discovery, Resource};
 use crate::errors::Plain;
-use crate::path_segment::Name;
 
 pub(super) const NAME_IN_ALL_NAMESPACES: &str = "a resource cannot be retrieved by name across all namespaces";
 

@@ -1,19 +1,16 @@
 //! Resolves the objects in files to their resource types, namespaces and names.
 
-use std::sync::Arc;
-
-use anyhow::{anyhow, bail, ensure};
-use serde_json::Value;
+use anyhow::{anyhow, bail};
 use trierarch_api::LabelSelector;
 use trierarch_api::json::at;
+use trierarch_session::Session;
+use trierarch_session::discovery::Discovery;
+use trierarch_session::manifest::{FileArgs, Loaded, resolve_object};
+use trierarch_session::path_segment::Name;
 
 use super::object::FetchedObject;
 use super::selector::Selector;
-use crate::discovery::{Discovery, Resource};
 use crate::errors::{self, with_source};
-use crate::manifest::{FileArgs, Loaded};
-use crate::path_segment::{Name, check_namespace};
-use crate::session::Session;
 
 impl FetchedObject {
     /// Identifies an object from a file.
@@ -72,65 +69,4 @@ pub(super) async fn resolve_all(
     }
     errors::aggregate(failures)?;
     Ok(targets)
-}
-
-/// Returns the resource type and namespace of an object from a file. Sets the object's namespace if it has none.
-///
-/// # Errors
-/// Returns an error if the kind does not exist, or if `-n` conflicts with the object's namespace.
-pub fn resolve_object(
-    discovery: &Discovery,
-    manifest: &mut Loaded,
-    namespace: &str,
-    namespace_given: bool,
-) -> anyhow::Result<(Arc<Resource>, Option<String>)> {
-    let text = |field: &str| manifest.object[field].as_str().unwrap_or_default().to_owned();
-    let (api_version, kind) = (text("apiVersion"), text("kind"));
-    let meta = |field: &str| {
-        manifest.object["metadata"][field]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned()
-    };
-    let object_namespace = meta("namespace");
-    let Some(resource) = discovery.by_kind(&api_version, &kind) else {
-        return Err(anyhow!(
-            "resource mapping not found for name: {:?} namespace: {object_namespace:?} from {:?}: no matches for kind {kind:?} in version {api_version:?}\nensure CRDs are installed first",
-            meta("name"),
-            manifest.source
-        ));
-    };
-    // YAML reads `namespace: 2024` as a number, which must not count as a missing namespace.
-    let metadata = &manifest.object["metadata"];
-    ensure!(
-        (metadata.is_object() || metadata.is_null())
-            && (metadata["namespace"].is_string() || metadata["namespace"].is_null()),
-        "unable to decode {:?}: metadata must be an object, and its namespace a string",
-        manifest.source
-    );
-    if !resource.namespaced {
-        return Ok((resource, None));
-    }
-    if object_namespace.is_empty() {
-        manifest.object["metadata"]["namespace"] = Value::String(namespace.to_owned());
-        return Ok((resource, Some(namespace.to_owned())));
-    }
-    if namespace_given {
-        require_namespace(&object_namespace, namespace)?;
-    }
-    check_namespace(&object_namespace)?;
-    Ok((resource, Some(object_namespace)))
-}
-
-/// Checks that an object is in the namespace of the command.
-///
-/// # Errors
-/// Returns an error, worded as in kubectl, if the namespaces differ.
-pub fn require_namespace(object_namespace: &str, namespace: &str) -> anyhow::Result<()> {
-    if object_namespace != namespace {
-        bail!(
-            "the namespace from the provided object {object_namespace:?} does not match the namespace {namespace:?}. You must pass '--namespace={object_namespace}' to perform this operation."
-        );
-    }
-    Ok(())
 }

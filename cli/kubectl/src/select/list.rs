@@ -3,11 +3,11 @@
 use anyhow::ensure;
 use serde_json::Value;
 use trierarch_api::Reason;
+use trierarch_session::discovery::Resource;
+use trierarch_session::{Session, escape};
 
 use super::selector::Selector;
-use crate::discovery::{Resource, escape};
 use crate::errors;
-use crate::session::Session;
 
 /// The number of objects in one page of a list.
 pub const DEFAULT_PAGE_SIZE: u32 = 500;

@@ -10,14 +10,14 @@ mod tests;
 
 use anyhow::ensure;
 use trierarch_api::Reason;
+use trierarch_session::Session;
+use trierarch_session::manifest::FileArgs;
 
-pub use self::files::{load, require_namespace, resolve_object};
+pub use self::files::load;
 pub use self::list::{DEFAULT_PAGE_SIZE, ListFilter, items_of, list, list_failure, query};
 pub use self::object::{FetchedObject, ObjectSelection, fetch};
 pub use self::selector::Selector;
 use crate::errors;
-use crate::manifest::FileArgs;
-use crate::session::Session;
 
 /// The parts of a command line that select objects.
 pub struct Targets<'a> {

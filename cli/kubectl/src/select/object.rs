@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use serde_json::Value;
+use trierarch_session::Session;
+use trierarch_session::discovery::Resource;
+use trierarch_session::path_segment::Name;
 
 use super::list::{ListFilter, items_of, list};
-use crate::discovery::Resource;
-use crate::path_segment::Name;
-use crate::session::Session;
 
 /// The object or objects that an argument refers to.
 #[derive(Clone, Debug, PartialEq)]

@@ -1,8 +1,5 @@
-use serde_json::json;
-
-use super::super::discovery::tests::sample_discovery;
 use super::*;
-use crate::manifest::Loaded;
+use crate::fixtures::sample_discovery;
 
 fn resolved_paths(args: &[&str], filter: &ListFilter) -> anyhow::Result<Vec<String>> {
     let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
@@ -86,35 +83,6 @@ fn conflicting_arguments_are_errors() {
             .expect_err("nothing")
             .to_string()
             .starts_with("You must provide one or more resources")
-    );
-}
-
-#[test]
-fn objects_of_files_get_their_namespace() {
-    let mut pod = Loaded {
-        object: json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}}),
-        source: "f".to_owned(),
-    };
-    let (_, namespace) = resolve_object(&sample_discovery(), &mut pod, "shop", true).expect("the kind exists");
-    assert_eq!(
-        (namespace.as_deref(), &pod.object["metadata"]["namespace"]),
-        (Some("shop"), &json!("shop"))
-    );
-    pod.object["metadata"]["namespace"] = json!("other");
-    let error = resolve_object(&sample_discovery(), &mut pod, "shop", true)
-        .expect_err("they differ")
-        .to_string();
-    assert!(
-        error.starts_with("the namespace from the provided object \"other\" does not match the namespace \"shop\"."),
-        "{error}"
-    );
-    pod.object["kind"] = json!("Nope");
-    let error = resolve_object(&sample_discovery(), &mut pod, "shop", false)
-        .expect_err("no such kind")
-        .to_string();
-    assert!(
-        error.ends_with("no matches for kind \"Nope\" in version \"v1\"\nensure CRDs are installed first"),
-        "{error}"
     );
 }
 

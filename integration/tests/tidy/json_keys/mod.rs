@@ -17,7 +17,15 @@ use self::schema::{Schema, Types};
 use self::tokens::Code;
 use crate::{root, sources, text};
 
-const CHECKED: &[&str] = &["controlplane/", "cli/why/", "cli/ui/", "cli/kubectl/", "cli/history/"];
+const CHECKED: &[&str] = &[
+    "controlplane/",
+    "cli/why/",
+    "cli/ui/",
+    "cli/kubectl/",
+    "cli/history/",
+    "cli/session/",
+    "cli/data-commands/",
+];
 /// The folders that hold only code for tests.
 const TEST_FOLDERS: &[&str] = &["tests", "fuzz", "benches", "examples"];
 const OBJECT_MODEL: &str = "controlplane/api/";

@@ -3,11 +3,11 @@
 use anyhow::bail;
 use trierarch_console::output::note;
 use trierarch_console::{duration, terminal};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
 
-use crate::bool_flag::BoolFlag as _;
 use crate::pods;
 use crate::remote::{self, RemoteRequest};
-use crate::session::Session;
 
 /// Arguments of `exec`.
 #[derive(clap::Args, Debug)]

@@ -12,10 +12,9 @@ use trierarch_client::{Request, watch};
 use trierarch_console::duration;
 use trierarch_console::output::{emit_bytes, note};
 use trierarch_console::terminal::escaped;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::{Session, escape};
 
-use crate::bool_flag::BoolFlag as _;
-use crate::discovery::escape;
-use crate::session::Session;
 use crate::{errors, pods};
 
 /// Arguments of `logs`.

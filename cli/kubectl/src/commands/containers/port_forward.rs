@@ -15,11 +15,10 @@ use trierarch_client::upgrade::Frame;
 use trierarch_console::duration;
 use trierarch_console::output::{line, note};
 use trierarch_primitives::ip::url_host;
+use trierarch_session::{Session, escape};
 
-use crate::discovery::escape;
 use crate::errors::Usage;
 use crate::pods;
-use crate::session::Session;
 
 const PROTOCOLS: &[&str] = &["v4.channel.k8s.io", "portforward.k8s.io"];
 const DATA: u8 = 0;

@@ -6,11 +6,10 @@ use anyhow::{Context as _, ensure};
 use tokio::net::TcpStream;
 use trierarch_api::json::at;
 use trierarch_client::Client;
+use trierarch_session::{Session, escape};
 
 use super::port_forward::{forward, remote_port};
-use crate::discovery::escape;
 use crate::pods;
-use crate::session::Session;
 
 /// How long a connection waits for a workload or Service to have a pod.
 const POD_TIMEOUT: Duration = Duration::from_secs(5);

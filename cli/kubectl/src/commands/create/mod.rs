@@ -10,14 +10,14 @@ mod workload;
 use anyhow::bail;
 use serde_json::{Value, json};
 use trierarch_client::Request;
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::manifest::{FileArgs, Loaded, resolve_object};
 
 pub use self::workload::job_from_cron_job;
-use crate::bool_flag::BoolFlag as _;
 use crate::errors::{self, with_source};
-use crate::manifest::{FileArgs, Loaded};
 use crate::mutate::{self, DryRun, DryRunArgs, Report, ValidateArgs};
 use crate::print::OutputArgs;
-use crate::session::Session;
 use crate::{last_applied, select};
 
 /// Arguments of `create`.
@@ -185,7 +185,7 @@ pub async fn create_generated(session: &Session, mut object: Value, common: &Com
     if !offline {
         let discovery = session.discovery().await?;
         let (resource, namespace) =
-            select::resolve_object(&discovery, &mut manifest, &session.namespace, session.namespace_given)?;
+            resolve_object(&discovery, &mut manifest, &session.namespace, session.namespace_given)?;
         path = resource.collection_path(namespace.as_deref());
         if session.namespace_given || dry_run != DryRun::Client {
             object = manifest.object;
@@ -252,7 +252,7 @@ async fn from_files(session: &Session, args: &Args) -> anyhow::Result<()> {
     let discovery = session.discovery().await?;
     let mut failures = Vec::new();
     for mut manifest in loaded {
-        let resolution = select::resolve_object(&discovery, &mut manifest, &session.namespace, session.namespace_given);
+        let resolution = resolve_object(&discovery, &mut manifest, &session.namespace, session.namespace_given);
         let (resource, namespace) = match resolution {
             Ok(resolved) => resolved,
             Err(error) => {

@@ -4,9 +4,9 @@ use anyhow::bail;
 use serde_json::{Value, json};
 use trierarch_console::duration;
 use trierarch_console::output::{emit, note};
+use trierarch_session::{Session, escape};
 
 use super::Common;
-use crate::session::Session;
 
 /// Flags that define an RBAC rule.
 #[derive(clap::Args, Clone, Debug)]
@@ -346,7 +346,7 @@ pub async fn token(session: &Session, args: &TokenArgs) -> anyhow::Result<()> {
     let path = format!(
         "/api/v1/namespaces/{}/serviceaccounts/{}/token",
         session.namespace,
-        crate::escape(&crate::path_segment::Name::new(&args.name)?)
+        escape(&trierarch_session::path_segment::Name::new(&args.name)?)
     );
     let response = session
         .json(trierarch_client::Request::json(http::Method::POST, path, &request))

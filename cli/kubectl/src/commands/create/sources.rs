@@ -6,8 +6,7 @@ use std::path::Path;
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use serde_json::{Value, json};
-
-use crate::bool_flag::BoolFlag as _;
+use trierarch_session::bool_flag::BoolFlag as _;
 
 /// Flags that specify data sources.
 #[derive(clap::Args, Clone, Debug, Default)]

@@ -2,10 +2,10 @@
 
 use anyhow::bail;
 use serde_json::{Value, json};
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::{Session, escape};
 
 use super::Common;
-use crate::bool_flag::BoolFlag as _;
-use crate::session::Session;
 
 /// Arguments of `create deployment`.
 #[derive(clap::Args, Debug)]
@@ -114,7 +114,7 @@ pub async fn job(session: &Session, args: &JobArgs) -> anyhow::Result<Value> {
             if !args.command.is_empty() {
                 bail!("cannot specify --from and command");
             }
-            let cron = crate::escape(&crate::path_segment::Name::new(cron)?);
+            let cron = escape(&trierarch_session::path_segment::Name::new(cron)?);
             let owner = session
                 .get(&format!(
                     "/apis/batch/v1/namespaces/{}/cronjobs/{cron}",

@@ -6,10 +6,10 @@ use trierarch_client::Request;
 use trierarch_console::exit::Exit;
 use trierarch_console::output::{emit, line, note};
 use trierarch_console::{json as json_text, tabs};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
 
-use crate::bool_flag::BoolFlag as _;
 use crate::print::yaml;
-use crate::session::Session;
 
 /// Arguments of `auth`.
 #[derive(clap::Args, Debug)]

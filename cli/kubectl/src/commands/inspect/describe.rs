@@ -2,11 +2,11 @@
 
 use anyhow::bail;
 use trierarch_console::output::{emit, note};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::manifest::FileArgs;
 
-use crate::bool_flag::BoolFlag as _;
-use crate::manifest::FileArgs;
 use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, ObjectSelection, Selector, Targets};
-use crate::session::Session;
 use crate::{describe, errors};
 
 /// Arguments of `describe`.
@@ -99,7 +99,7 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
 
 async fn find_by_name_prefix(
     session: &Session,
-    resource: std::sync::Arc<crate::discovery::Resource>,
+    resource: std::sync::Arc<trierarch_session::discovery::Resource>,
     namespace: Option<String>,
     prefix: &str,
     filter: &ListFilter,

@@ -4,10 +4,10 @@ use anyhow::bail;
 use serde_json::Value;
 use trierarch_console::output::emit;
 use trierarch_console::terminal::escaped;
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
 
-use crate::bool_flag::BoolFlag as _;
 use crate::errors::Plain;
-use crate::session::Session;
 
 const INDENT: usize = 2;
 const WIDTH: usize = 80;

@@ -9,16 +9,16 @@ use trierarch_api::{ApiError, Reason};
 use trierarch_client::{Request, watch};
 use trierarch_console::jsonpath::{self, JsonPath, SortKey};
 use trierarch_console::output::{emit, emit_bytes, note};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::manifest::FileArgs;
+use trierarch_session::path_segment::subresource_suffix;
 
-use crate::bool_flag::BoolFlag as _;
 use crate::errors::{self, Usage};
-use crate::manifest::FileArgs;
-use crate::path_segment::subresource_suffix;
 use crate::print::printer::list_of;
 use crate::print::table::{TableOptions, TablePrinter, sort_rows};
 use crate::print::{OutputArgs, Printer};
 use crate::select::{self, DEFAULT_PAGE_SIZE, ListFilter, ObjectSelection, Selector, Targets};
-use crate::session::Session;
 
 const TABLE_ACCEPT: &str =
     "application/json;as=Table;v=v1;g=meta.k8s.io,application/json;as=Table;v=v1beta1;g=meta.k8s.io,application/json";
@@ -211,7 +211,7 @@ fn api_path(args: &Args, wanted: &ObjectSelection) -> anyhow::Result<String> {
     }
 }
 
-fn resource_of(wanted: &ObjectSelection) -> &crate::discovery::Resource {
+fn resource_of(wanted: &ObjectSelection) -> &trierarch_session::discovery::Resource {
     match wanted {
         ObjectSelection::One { resource, .. } | ObjectSelection::All { resource, .. } => resource,
     }

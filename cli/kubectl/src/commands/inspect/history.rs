@@ -3,18 +3,14 @@
 use std::fmt::Write as _;
 
 use anyhow::{bail, ensure};
-use jiff::Timestamp;
 use serde_json::{Value, json};
 use trierarch_console::output::{emit, note};
-use trierarch_console::terminal::escaped;
-use trierarch_console::{tabs, yaml};
-use trierarch_history::diff::{self, Secrets};
-use trierarch_history::{Change, Deletions, Error, Reach, Target, Version};
-
-use crate::bool_flag::BoolFlag as _;
-use crate::discovery::Resource;
-use crate::globals::Globals;
-use crate::session::Session;
+use trierarch_console::tabs;
+use trierarch_history::{Change, Deletions, Error, Reach, Version};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::history::{kubectl_error, resolve, target_of};
+use trierarch_session::output::{cell, diff_text, print, time_cell};
 
 /// Arguments of `history`.
 #[derive(clap::Args, Debug)]
@@ -76,63 +72,6 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     emit(&versions_text(&history.versions, &args))?;
     note(format!("\n{}", history.reach()));
     Ok(())
-}
-
-/// Refuses `-n ""`, as from an unset variable. In Trierarch's own commands that write, it must select neither all
-/// namespaces nor that of the context.
-pub(crate) fn refuse_empty_namespace(globals: &Globals) -> anyhow::Result<()> {
-    ensure!(
-        globals.namespace.as_deref() != Some(""),
-        "the value of --namespace is empty: name a namespace, or leave the flag out"
-    );
-    Ok(())
-}
-
-/// Resolves `TYPE`, `TYPE/NAME` or `TYPE NAME`, without reading the object.
-///
-/// # Errors
-/// Fails if the words have another form, or the server has no such resource type.
-pub async fn resolve(session: &Session, words: &[String]) -> anyhow::Result<Target> {
-    let parts: Vec<&str> = words.iter().flat_map(|word| word.split('/')).collect();
-    let (resource, name) = match parts[..] {
-        [resource] if !resource.is_empty() => (resource, ""),
-        [resource, name] if !resource.is_empty() && !matches!(name, "" | "." | "..") => (resource, name),
-        _ => bail!(
-            "expected one object as TYPE/NAME or TYPE NAME, but got {:?}",
-            words.join(" ")
-        ),
-    };
-    let resource = session.discovery().await?.resource(resource)?;
-    Ok(target_of(&resource, &session.namespace, name))
-}
-
-/// Identifies an object. The namespace is ignored for a cluster-scoped resource.
-pub fn target_of(resource: &Resource, namespace: &str, name: &str) -> Target {
-    Target {
-        api_version: resource.api_version(),
-        kind: resource.kind.clone(),
-        plural: resource.plural.clone(),
-        namespace: resource.namespaced.then(|| namespace.to_owned()),
-        name: name.to_owned(),
-    }
-}
-
-/// Unwraps the error of a request, so that it is printed as in the other commands.
-pub fn kubectl_error(error: Error) -> anyhow::Error {
-    match error {
-        Error::Request(error) => error.into(),
-        other => other.into(),
-    }
-}
-
-/// Formats a diff for a terminal.
-pub fn diff_text(before: Option<&Value>, after: Option<&Value>, show_secrets: bool) -> String {
-    let secrets = if show_secrets { Secrets::Shown } else { Secrets::Hidden };
-    let mut text = String::new();
-    for line in diff::objects(before, after, secrets) {
-        let _infallible = writeln!(text, "{}", escaped(&line.to_string()));
-    }
-    text
 }
 
 async fn list_deleted(session: &Session, types: &str, args: &Args) -> anyhow::Result<()> {
@@ -230,17 +169,6 @@ fn versions_text(versions: &[Version], args: &Args) -> String {
     tabs::align(&table, 6, 3) + &diffs
 }
 
-/// Formats untrusted text so that it stays in its cell.
-pub fn cell(text: Option<&str>) -> String {
-    escaped(text.unwrap_or("<unknown>"))
-        .replace('\n', "\\n")
-        .replace('\t', "\\t")
-}
-
-pub fn time_cell(time: Option<Timestamp>) -> String {
-    cell(time.map(|time| format!("{time:.0}")).as_deref())
-}
-
 fn print_items(versions: Vec<Version>, format: &str) -> anyhow::Result<()> {
     let item = |version: Version| {
         json!({
@@ -252,28 +180,4 @@ fn print_items(versions: Vec<Version>, format: &str) -> anyhow::Result<()> {
         &json!({"items": Value::from_iter(versions.into_iter().map(item))}),
         format,
     )
-}
-
-pub fn print(value: &Value, format: &str) -> anyhow::Result<()> {
-    emit(&if format == "json" {
-        trierarch_console::json::for_terminal(&trierarch_console::json::pretty(value))
-    } else {
-        yaml::text(value)
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn authors_and_values_cannot_control_the_terminal_or_forge_rows() {
-        assert_eq!(cell(Some("eve\n7\tadmin\u{1b}[2J")), "eve\\n7\\tadmin^[[2J");
-        let text = diff_text(None, Some(&json!({"data": {"\u{1b}a": "b\n\u{9b}2J\r"}})), false);
-        assert!(
-            text.lines()
-                .all(|line| line.starts_with('+') && !line.contains(char::is_control)),
-            "{text}"
-        );
-    }
 }

@@ -7,11 +7,11 @@ use anyhow::bail;
 use serde_json::{Value, json};
 use trierarch_console::output::{emit, line};
 use trierarch_console::{json as json_text, tabs};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::discovery::Resource;
 
-use crate::bool_flag::BoolFlag as _;
-use crate::discovery::Resource;
 use crate::print::yaml;
-use crate::session::Session;
 
 /// Arguments of `api-resources`.
 #[derive(clap::Args, Debug)]
@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn each_resource_is_listed_once_in_sorted_order() {
-        let discovery = crate::discovery::tests::sample_discovery();
+        let discovery = crate::fixtures::sample_discovery();
         let names = |words: &str| -> Vec<String> {
             let args = Line::try_parse_from(words.split(' ')).expect("flags").args;
             filter_and_sort(&discovery.resources, &args)

@@ -1,7 +1,6 @@
 //! The commands that read objects and information about the cluster.
 
 pub mod auth;
-pub mod changes;
 pub mod describe;
 pub mod explain;
 pub mod get;

@@ -8,12 +8,11 @@ use serde_json::{Value, json};
 use trierarch_api::Quantity;
 use trierarch_api::json::{at, items, str_field};
 use trierarch_console::output::{emit, note};
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::{Session, escape};
 
-use crate::bool_flag::BoolFlag as _;
-use crate::discovery::escape;
 use crate::print::printer;
 use crate::print::table::{TableOptions, TablePrinter};
-use crate::session::Session;
 
 #[derive(clap::Args, Debug)]
 pub struct Args {

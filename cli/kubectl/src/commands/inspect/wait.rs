@@ -7,14 +7,14 @@ use serde_json::Value;
 use trierarch_api::Reason;
 use trierarch_console::jsonpath::{self, JsonPath};
 use trierarch_console::{clock, duration};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::manifest::FileArgs;
 
-use crate::bool_flag::BoolFlag as _;
 use crate::errors;
-use crate::manifest::FileArgs;
 use crate::mutate::{DryRun, Report};
 use crate::print::OutputArgs;
 use crate::select::{self, DEFAULT_PAGE_SIZE, ListFilter, Selector, Targets};
-use crate::session::Session;
 use crate::waiting::{self, CheckOutcome};
 
 /// The timeout if `--timeout` is negative: one week.

@@ -9,19 +9,19 @@ use trierarch_api::Reason;
 use trierarch_api::json::at;
 use trierarch_client::{PatchKind, Request};
 use trierarch_console::output::note;
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::discovery::Discovery;
+use trierarch_session::manifest::{FileArgs, Loaded};
 
 use super::patch::patch_locally;
-use crate::bool_flag::BoolFlag as _;
 use crate::deletion::Deletion;
-use crate::discovery::Discovery;
 use crate::errors::{self, with_source};
-use crate::manifest::{FileArgs, Loaded};
 use crate::mutate::{self, DryRun, DryRunArgs, Report, ValidateArgs};
 use crate::print::OutputArgs;
 use crate::print::printer::list_of;
 use crate::recreate::Recreation;
 use crate::select::{self, FetchedObject, ListFilter, Selector, Targets};
-use crate::session::Session;
 use crate::{last_applied, three_way};
 
 /// The number of attempts for a patch that conflicts with another client's concurrent change.

@@ -7,14 +7,14 @@ use serde_json::Value;
 use trierarch_api::Reason;
 use trierarch_console::duration;
 use trierarch_console::output::{emit, note};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::manifest::FileArgs;
 
-use crate::bool_flag::BoolFlag as _;
 use crate::deletion::{Deletion, parse_cascade};
 use crate::errors::{self, with_source};
-use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs};
 use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, ObjectSelection, Selector, Targets};
-use crate::session::Session;
 use crate::waiting::{self, DELETION_TIMEOUT};
 
 /// Arguments of `delete`.

@@ -9,15 +9,15 @@ use serde_json::Value;
 use trierarch_api::Reason;
 use trierarch_client::{PatchKind, Request};
 use trierarch_console::exit::Exit;
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::manifest::FileArgs;
 
-use crate::bool_flag::BoolFlag as _;
 use crate::errors::{self, with_source};
-use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun};
 use crate::print::printer::without_managed_fields;
 use crate::print::yaml;
 use crate::select::FetchedObject;
-use crate::session::Session;
 use crate::{last_applied, three_way};
 
 /// Arguments of `diff`.

@@ -6,14 +6,14 @@ use anyhow::bail;
 use serde_json::{Value, json};
 use trierarch_client::PatchKind;
 use trierarch_console::output::emit;
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::manifest::FileArgs;
 
-use crate::bool_flag::BoolFlag as _;
 use crate::errors;
-use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
 use crate::print::OutputArgs;
 use crate::select::{DEFAULT_PAGE_SIZE, ListFilter, Selector, Targets};
-use crate::session::Session;
 
 /// Arguments of `label` and `annotate`.
 #[derive(clap::Args, Debug)]

@@ -3,9 +3,6 @@
 pub mod apply;
 pub mod delete;
 pub mod diff;
-pub mod kept;
 pub mod label;
-pub mod move_claims;
 pub mod patch;
 pub mod replace;
-pub mod undo;

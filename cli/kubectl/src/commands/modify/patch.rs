@@ -3,13 +3,13 @@
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 use trierarch_client::PatchKind;
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::manifest::{self, FileArgs};
 
-use crate::bool_flag::BoolFlag as _;
-use crate::manifest::{self, FileArgs};
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
 use crate::print::OutputArgs;
 use crate::select::{ListFilter, Targets};
-use crate::session::Session;
 use crate::{errors, three_way};
 
 /// Arguments of `patch`.
@@ -81,7 +81,7 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     let Some(patch) = documents.into_iter().next() else {
         bail!("unable to parse {text:?}: it is empty")
     };
-    let suffix = crate::path_segment::subresource_suffix(args.subresource.as_deref())?;
+    let suffix = trierarch_session::path_segment::subresource_suffix(args.subresource.as_deref())?;
     let (found, mut failures) = Targets::new(&args.what, &args.files, &ListFilter::default())
         .find(session)
         .await?;
@@ -130,7 +130,7 @@ fn without_version(object: &Value) -> Value {
 
 /// Returns the object as it would be after the patch.
 pub(super) fn patch_locally(
-    resource: &crate::discovery::Resource,
+    resource: &trierarch_session::discovery::Resource,
     object: &Value,
     kind: PatchKind,
     patch: &Value,

@@ -7,18 +7,18 @@ use serde_json::Value;
 use trierarch_api::Reason;
 use trierarch_client::{PatchKind, Request};
 use trierarch_console::output::{line, note};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::manifest::{self, FileArgs};
+use trierarch_session::path_segment::subresource_suffix;
 
-use crate::bool_flag::BoolFlag as _;
 use crate::deletion::{Deletion, parse_cascade};
 use crate::errors::{self, with_source};
-use crate::manifest::{self, FileArgs};
 use crate::mutate::{self, DryRun, DryRunArgs, Report, ValidateArgs};
-use crate::path_segment::subresource_suffix;
 use crate::print::printer::{list_of, without_managed_fields};
 use crate::print::{OutputArgs, yaml};
 use crate::recreate::Recreation;
 use crate::select::{self, FetchedObject, ListFilter, Selector, Targets};
-use crate::session::Session;
 use crate::{last_applied, three_way};
 
 /// Arguments of `replace`.
@@ -235,7 +235,7 @@ pub async fn edit(session: &Session, args: EditArgs) -> anyhow::Result<()> {
     }
     // The edited objects are identified only by kind and name, so they must be in one namespace.
     for namespace in found.iter().filter_map(|target| target.namespace.as_deref()) {
-        select::require_namespace(namespace, &session.namespace)?;
+        manifest::require_namespace(namespace, &session.namespace)?;
     }
     if !suffix.is_empty() {
         for target in &mut found {

@@ -9,13 +9,13 @@ use trierarch_client::PatchKind;
 use trierarch_console::output::{emit, line};
 use trierarch_console::terminal::escaped;
 use trierarch_console::{clock, duration, tabs};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::manifest::FileArgs;
 
-use crate::bool_flag::BoolFlag as _;
-use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
 use crate::print::OutputArgs;
 use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, Selector, Targets};
-use crate::session::Session;
 use crate::waiting::{self, CheckOutcome};
 use crate::{errors, pods};
 

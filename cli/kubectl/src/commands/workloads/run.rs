@@ -9,13 +9,13 @@ use trierarch_client::Request;
 use trierarch_console::exit::Exit;
 use trierarch_console::output::{line, note};
 use trierarch_console::{duration, terminal};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
 
-use crate::bool_flag::BoolFlag as _;
 use crate::commands::create::Common;
 use crate::mutate::{self, DryRun, Report};
 use crate::remote::{self, RemoteRequest, Sink, StdioSink};
 use crate::select::{FetchedObject, ListFilter, Targets};
-use crate::session::Session;
 use crate::{errors, last_applied, pods};
 
 /// Arguments of `run`.
@@ -379,7 +379,7 @@ pub struct ExposeArgs {
     #[arg(value_name = "WHAT")]
     pub what: Vec<String>,
     #[command(flatten)]
-    pub files: crate::manifest::FileArgs,
+    pub files: trierarch_session::manifest::FileArgs,
     /// Name of the Service [default: the name of the exposed object]
     #[arg(long)]
     pub name: Option<String>,

@@ -4,13 +4,13 @@ use anyhow::bail;
 use serde_json::{Value, json};
 use trierarch_client::PatchKind;
 use trierarch_console::duration;
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::manifest::FileArgs;
 
-use crate::bool_flag::BoolFlag as _;
-use crate::manifest::FileArgs;
 use crate::mutate::{self, DryRun, DryRunArgs, Report};
 use crate::print::OutputArgs;
 use crate::select::{DEFAULT_PAGE_SIZE, ListFilter, Selector, Targets};
-use crate::session::Session;
 use crate::{errors, waiting};
 
 /// Arguments of `scale`.

@@ -16,13 +16,12 @@ use tokio::net::unix::pipe::Receiver;
 use tokio::signal::unix::{SignalKind, signal};
 use trierarch_console::exit::Exit;
 use trierarch_console::output::{line, note};
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::{Session, escape};
 
 use self::paths::FileSpec;
 use self::unpack::{Incomplete, Source};
-use crate::bool_flag::BoolFlag as _;
-use crate::discovery::escape;
 use crate::remote::{self, RemoteRequest, Sink};
-use crate::session::Session;
 use crate::{errors, pods};
 
 /// The timeout for checking in the container whether the target is a directory.

@@ -12,11 +12,12 @@ use trierarch_api::volumes::{built_in_node, is_reserved_for};
 use trierarch_client::{Error, PatchKind};
 use trierarch_console::output::{line, note};
 use trierarch_console::progress::Display;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::globals::Globals;
+use trierarch_session::output::cell;
+use trierarch_session::{Session, escape};
 
-use crate::bool_flag::BoolFlag as _;
-use crate::commands::history::{cell, refuse_empty_namespace};
-use crate::globals::Globals;
-use crate::session::Session;
+use crate::flags::refuse_empty_namespace;
 
 const VOLUMES: &str = "/api/v1/persistentvolumes";
 const POLL_PAUSE: Duration = Duration::from_millis(250);
@@ -84,11 +85,8 @@ async fn dispatch(args: &Args) -> anyhow::Result<()> {
         !name.is_empty(),
         "the name of the claim is empty: name one, or pass --from"
     );
-    let namespace = crate::escape(&session.namespace);
-    let path = format!(
-        "/api/v1/namespaces/{namespace}/persistentvolumeclaims/{}",
-        crate::escape(name)
-    );
+    let namespace = escape(&session.namespace);
+    let path = format!("/api/v1/namespaces/{namespace}/persistentvolumeclaims/{}", escape(name));
     let claim: Value = session.client.get(&path).await?;
     ensure!(
         claim["status"]["phase"] == "Bound",
@@ -103,10 +101,7 @@ async fn dispatch(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn move_all(session: &Session, args: &Args, node: &str) -> anyhow::Result<()> {
-    let object: Value = session
-        .client
-        .get(&format!("/api/v1/nodes/{}", crate::escape(node)))
-        .await?;
+    let object: Value = session.client.get(&format!("/api/v1/nodes/{}", escape(node))).await?;
     ensure!(args.to.as_deref() != Some(node), "--from and --to name the same node");
     if !args.cancel && !flag(&object["spec"], "unschedulable") {
         note(format!(
@@ -162,7 +157,7 @@ async fn move_all(session: &Session, args: &Args, node: &str) -> anyhow::Result<
 }
 
 fn volume_path(name: &str) -> String {
-    format!("{VOLUMES}/{}", crate::escape(name))
+    format!("{VOLUMES}/{}", escape(name))
 }
 
 fn claim_of(volume: &Value) -> String {
@@ -340,7 +335,7 @@ async fn summarize(session: &Session, id: &str) -> anyhow::Result<()> {
 async fn warn_of_skipped_entries(session: &Session, volume: &Value, id: &str) {
     let path = format!(
         "/api/v1/namespaces/{}/events?fieldSelector=reason%3D{}",
-        crate::escape(at(volume, "/spec/claimRef/namespace")),
+        escape(at(volume, "/spec/claimRef/namespace")),
         transfer::NOT_COPIED
     );
     // The move has succeeded, even if the user may not read events.

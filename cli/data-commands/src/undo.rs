@@ -10,14 +10,16 @@ use trierarch_console::clock;
 use trierarch_console::output::{emit, line, note};
 use trierarch_console::terminal::{escaped, is_terminal};
 use trierarch_history::{Batch, Error, Selection, Step, Target, shell_word, with_flags};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::globals::Globals;
+use trierarch_session::history::{kubectl_error, resolve, target_of};
+use trierarch_session::manifest::{FileArgs, NO_OBJECTS, resolve_object};
+use trierarch_session::output::diff_text;
 
-use crate::bool_flag::BoolFlag as _;
-use crate::commands::changes::past_time;
-use crate::commands::history::{diff_text, kubectl_error, refuse_empty_namespace, resolve, target_of};
-use crate::globals::Globals;
-use crate::manifest::{FileArgs, NO_OBJECTS};
-use crate::select::resolve_object;
-use crate::session::Session;
+use crate::flags::{cluster_flags, past_time, refuse_empty_namespace};
+use crate::output::counted;
+use crate::prompt::confirm;
 
 /// A longer diff is shown only on request.
 const DIFF_LINES_MAX: usize = 60;
@@ -329,25 +331,6 @@ fn resume_with_files(session: &Session, files: &FileArgs, revision: u64) -> Stri
     format!("{command} --as-of {revision}")
 }
 
-/// Returns the flags that make a printed command reach the same cluster, each after a space. In another cluster, its
-/// revisions would name other changes. Credentials are left out.
-pub fn cluster_flags(globals: &Globals) -> String {
-    let kubeconfig = globals.kubeconfig.as_ref().map(|path| path.display().to_string());
-    let mut flags = String::new();
-    for (flag, value) in [
-        ("kubeconfig", kubeconfig.as_ref()),
-        ("context", globals.context.as_ref()),
-        ("cluster", globals.cluster.as_ref()),
-        ("user", globals.user.last()),
-        ("server", globals.server.as_ref()),
-    ] {
-        if let Some(value) = value {
-            let _infallible = write!(flags, " --{flag}={}", shell_word(value));
-        }
-    }
-    flags
-}
-
 /// Explains why a batch has no steps.
 fn nothing_to_restore(batch: &Batch) -> String {
     let reason = match (batch.last_revision, batch.warnings.is_empty()) {
@@ -387,38 +370,5 @@ fn steps_text(steps: &[Step], args: &Args) -> String {
 fn show_warnings(batch: &Batch) {
     for warning in &batch.warnings {
         note(format!("Warning: {}", escaped(warning)));
-    }
-}
-
-fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
-}
-
-/// Asks on another thread, because the runtime must keep serving the connection while the user reads.
-pub(super) async fn confirm(question: String) -> anyhow::Result<bool> {
-    let ask = move || -> std::io::Result<bool> {
-        std::io::Write::write_all(&mut std::io::stderr(), format!("{question} [y/N] ").as_bytes())?;
-        let mut input = String::new();
-        std::io::stdin().read_line(&mut input)?;
-        Ok(matches!(input.trim().to_lowercase().as_str(), "y" | "yes"))
-    };
-    tokio::task::spawn_blocking(ask)
-        .await?
-        .context("cannot read the confirmation")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_printed_command_names_the_cluster_but_no_credentials() {
-        assert_eq!(cluster_flags(&Globals::default()), "");
-        let globals = Globals {
-            context: Some("ann's".to_owned()),
-            token: Some("secret".to_owned()),
-            ..Globals::default()
-        };
-        assert_eq!(cluster_flags(&globals), r" --context='ann'\''s'");
     }
 }

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use trierarch_client::kubeconfig;
+
 use crate::bool_flag::BoolFlag as _;
 
 /// Flags that may appear before or after any command.
@@ -108,6 +110,15 @@ impl Globals {
             trierarch_console::duration::parse_seconds_or_go(&self.request_timeout)
         }
     }
+}
+
+/// Returns the kubeconfig files to read: the one from `--kubeconfig`, else those in `KUBECONFIG`, else
+/// `~/.kube/config`.
+pub fn kubeconfig_paths(globals: &Globals) -> Vec<PathBuf> {
+    globals
+        .kubeconfig
+        .clone()
+        .map_or_else(kubeconfig::default_paths, |path| vec![path])
 }
 
 /// The value of `--insecure-skip-tls-verify` if the command line has one. [`Globals`] cannot tell an explicit `false`

@@ -2,18 +2,17 @@
 
 use std::fmt::Write as _;
 
-use anyhow::Context as _;
-use jiff::Timestamp;
 use serde_json::{Value, json};
 use trierarch_console::output::{emit, note};
-use trierarch_console::{clock, duration, tabs};
+use trierarch_console::{clock, tabs};
 use trierarch_history::{ChangeFilter, ChangedObject, Group};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::globals::Globals;
+use trierarch_session::history::kubectl_error;
+use trierarch_session::output::{cell, print, time_cell};
 
-use super::history::{cell, kubectl_error, print, time_cell};
-use crate::bool_flag::BoolFlag as _;
-use crate::commands::undo::cluster_flags;
-use crate::globals::Globals;
-use crate::session::Session;
+use crate::flags::{cluster_flags, past_time};
 
 /// The number of objects that are listed of each command, unless the user asks for all.
 const OBJECTS_MAX: usize = 10;
@@ -49,16 +48,6 @@ pub struct Args {
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(Box::pin(list(args)))
-}
-
-/// Parses a time, or a duration before `now`.
-///
-/// # Errors
-/// Fails if the text is neither.
-pub fn past_time(text: &str, now: Timestamp) -> anyhow::Result<Timestamp> {
-    let ago = || now.checked_sub(duration::parse(text).ok()?).ok();
-    let time = text.parse::<Timestamp>().ok().or_else(ago);
-    time.with_context(|| format!("{text:?} is neither a duration such as 10m nor a time such as 2026-01-02T15:04:05Z"))
 }
 
 async fn list(args: &Args) -> anyhow::Result<()> {
@@ -149,18 +138,4 @@ fn table(groups: &[Group], objects_max: usize) -> String {
         }
     }
     tabs::align(&text, 6, 3)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_past_time_is_a_duration_or_a_time() {
-        let now: Timestamp = "2026-01-02T15:04:05Z".parse().unwrap();
-        for text in ["10m", "2026-01-02T15:54:05+01:00"] {
-            assert_eq!(past_time(text, now).unwrap().to_string(), "2026-01-02T14:54:05Z");
-        }
-        assert!(past_time("-10m", now).is_err() && past_time("yesterday", now).is_err());
-    }
 }

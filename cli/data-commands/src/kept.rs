@@ -12,12 +12,13 @@ use trierarch_client::PatchKind;
 use trierarch_console::output::{emit, line, note};
 use trierarch_console::tabs;
 use trierarch_console::terminal::is_terminal;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::globals::Globals;
+use trierarch_session::output::{cell, time_cell};
+use trierarch_session::{Session, escape};
 
-use super::undo::confirm;
-use crate::bool_flag::BoolFlag as _;
-use crate::commands::history::{cell, refuse_empty_namespace, time_cell};
-use crate::globals::Globals;
-use crate::session::Session;
+use crate::flags::refuse_empty_namespace;
+use crate::prompt::confirm;
 
 const VOLUMES: &str = "/api/v1/persistentvolumes";
 /// How often, and at which interval, a kept volume is read until it is bound to the restored claim.
@@ -173,9 +174,9 @@ async fn restore(session: &Session, volume: &Value) -> anyhow::Result<()> {
     ensure!(kept::is_intact(volume), "the data is already being deleted");
     let (client, spec) = (&session.client, &volume["spec"]);
     let [namespace, name] = ["/claimRef/namespace", "/claimRef/name"].map(|pointer| at(spec, pointer));
-    let namespace_path = format!("/api/v1/namespaces/{}", crate::escape(namespace));
+    let namespace_path = format!("/api/v1/namespaces/{}", escape(namespace));
     let claims = format!("{namespace_path}/persistentvolumeclaims");
-    match client.get::<Value>(&format!("{claims}/{}", crate::escape(name))).await {
+    match client.get::<Value>(&format!("{claims}/{}", escape(name))).await {
         Ok(claim) if claim["metadata"]["uid"] == spec["claimRef"]["uid"] => bail!(
             "a move or a restore has replaced this data, and the claim {name:?} in the namespace {namespace:?} uses the \
              new directory. To return to this data, stop the workload, delete the claim, and try again. The claim's present \
@@ -193,9 +194,7 @@ async fn restore(session: &Session, volume: &Value) -> anyhow::Result<()> {
         .await
         .context("cannot read the claim's namespace, which must exist")?;
     let node = built_in_node(volume).unwrap_or_default();
-    let found = client
-        .get::<Value>(&format!("/api/v1/nodes/{}", crate::escape(node)))
-        .await;
+    let found = client.get::<Value>(&format!("/api/v1/nodes/{}", escape(node))).await;
     if found.is_err_and(|error| error.is_not_found()) {
         note(format!(
             "Warning: The data is on the node {node:?}, which no longer exists. The claim's pods stay Pending until that \

@@ -9,14 +9,16 @@ use trierarch_api::schedule::{Schedule, zone};
 use trierarch_client::PatchKind;
 use trierarch_console::clock;
 use trierarch_console::output::note;
+use trierarch_session::{Session, escape};
 
-use super::{Selection, collection, find, routes, say};
-use crate::session::Session;
+use super::routes::{self, collection, find};
+use super::selection::Selection;
+use crate::output::say;
 
 /// Arguments of `backup schedule`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "If the schedule exists, the settings that you leave out stay as they are.")]
-pub struct Args {
+pub(super) struct Args {
     /// Name of the schedule
     #[arg(default_value = "default")]
     name: String,
@@ -42,7 +44,7 @@ pub struct Args {
     selection: Selection,
 }
 
-pub async fn run(session: &Session, args: &Args) -> anyhow::Result<()> {
+pub(super) async fn run(session: &Session, args: &Args) -> anyhow::Result<()> {
     ensure!(!args.name.is_empty(), "the name of the schedule is empty");
     let mut spec = json!({
         "schedule": args.cron, "timeZone": args.time_zone, "target": args.selection.target,
@@ -53,7 +55,7 @@ pub async fn run(session: &Session, args: &Args) -> anyhow::Result<()> {
         fields.retain(|_, value| !value.is_null());
     }
     let schedules = collection(Some(&session.namespace), &backups::SCHEDULES.resource);
-    let path = format!("{schedules}/{}", crate::escape(&args.name));
+    let path = format!("{schedules}/{}", escape(&args.name));
     let former = find(session, &path).await?;
     add_default_retention(former.as_ref(), &mut spec);
     let merged = merge(former.as_ref().unwrap_or(&Value::Null), &spec, clock::now())?;

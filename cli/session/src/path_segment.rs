@@ -8,8 +8,6 @@ use serde_json::Value;
 use trierarch_api::json::at;
 use trierarch_api::names;
 
-use crate::discovery::escape;
-
 /// The name of one object. It is never empty, `.` or `..`, which would address the collection or the namespace.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Name(String);
@@ -78,6 +76,19 @@ pub fn subresource_suffix(subresource: Option<&str>) -> anyhow::Result<String> {
     };
     check("subresource", subresource)?;
     Ok(format!("/{}", escape(subresource)))
+}
+
+/// Percent-encodes a URL path segment or query value.
+pub fn escape(text: &str) -> String {
+    let mut out = String::new();
+    for byte in text.bytes() {
+        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+            out.push(char::from(byte));
+        } else {
+            out.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    out
 }
 
 fn check(what: &str, text: &str) -> anyhow::Result<()> {

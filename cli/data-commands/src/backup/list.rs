@@ -2,20 +2,22 @@
 
 use anyhow::ensure;
 use jiff::Timestamp;
-use serde_json::{Value, json};
+use serde_json::Value;
 use trierarch_api::backups::{self, Backup, ScheduleStatus};
-use trierarch_api::json::{at, items, or};
+use trierarch_api::json::{at, items};
+use trierarch_console::clock;
 use trierarch_console::output::{emit, line, note};
-use trierarch_console::{clock, duration, tabs};
+use trierarch_session::Session;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::output::time_cell;
 
-use super::{Selection, collection, find, routes, say};
-use crate::bool_flag::BoolFlag as _;
-use crate::commands::history::{cell, time_cell};
-use crate::session::Session;
+use super::routes::{self, collection, find};
+use super::selection::Selection;
+use crate::output::{age, say, size, table};
 
 /// Arguments of `backup list`.
 #[derive(clap::Args, Debug)]
-pub struct Args {
+pub(super) struct Args {
     /// List the backups of all namespaces, including deleted ones
     #[arg(short = 'A', long, bool_flag(false))]
     all_namespaces: bool,
@@ -26,7 +28,7 @@ pub struct Args {
     output: Option<String>,
 }
 
-pub async fn run(session: &Session, args: &Args) -> anyhow::Result<()> {
+pub(super) async fn run(session: &Session, args: &Args) -> anyhow::Result<()> {
     let namespace = (!args.all_namespaces).then_some(session.namespace.as_str());
     let listing = routes::list(session, namespace, args.selection.target.as_deref()).await?;
     match args.output.as_deref() {
@@ -56,24 +58,6 @@ pub async fn run(session: &Session, args: &Args) -> anyhow::Result<()> {
     let errors = listing.errors.join("; ");
     ensure!(errors.is_empty(), "the list is incomplete: {errors}");
     Ok(())
-}
-
-pub fn age(time: Option<Timestamp>) -> String {
-    duration::age(&json!(time), clock::now())
-}
-
-pub fn size(bytes: u64) -> String {
-    trierarch_console::progress::format_bytes(bytes, 1024)
-}
-
-/// Formats rows of untrusted text below a header whose columns are separated by tabs.
-pub fn table<const N: usize>(header: &str, rows: impl Iterator<Item = [String; N]>) -> String {
-    let mut text = format!("{header}\n");
-    for row in rows {
-        text.push_str(&row.map(|value| cell(Some(or(&value, "<none>")))).join("\t"));
-        text.push('\n');
-    }
-    tabs::align(&text, 6, 3)
 }
 
 fn backup_table(backups: &[Backup]) -> String {
@@ -127,6 +111,8 @@ fn state(is_suspended: bool, status: &ScheduleStatus, now: Timestamp) -> String 
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]

@@ -68,30 +68,4 @@ mod tests {
         assert_eq!(parse("--all=maybe"), None);
         assert_eq!(parse("--all=1 --wait=F --now=True"), Some((true, false, Some(true))));
     }
-
-    #[test]
-    fn every_boolean_flag_of_kubectl_takes_a_value() {
-        let mut pending = vec![kubectl()];
-        while let Some(command) = pending.pop() {
-            for flag in command.get_arguments() {
-                let is_plain = matches!(flag.get_action(), ArgAction::SetTrue | ArgAction::SetFalse);
-                assert!(!is_plain, "{flag:?} of {} needs bool_flag", command.get_name());
-            }
-            pending.extend(command.get_subcommands().cloned());
-        }
-    }
-
-    #[test]
-    fn the_last_value_of_a_repeated_flag_counts() {
-        let matches = kubectl().get_matches_from(["kubectl", "get", "pods", "-Aw", "--watch=false"]);
-        let get = matches.subcommand_matches("get").unwrap();
-        assert_eq!(
-            ["watch", "all_namespaces"].map(|flag| get.get_flag(flag)),
-            [false, true]
-        );
-    }
-
-    fn kubectl() -> clap::Command {
-        <crate::Args as clap::Args>::augment_args(clap::Command::new("kubectl"))
-    }
 }

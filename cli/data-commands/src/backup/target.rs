@@ -15,10 +15,10 @@ use trierarch_api::names::dns_label;
 use trierarch_client::{PatchKind, Request};
 use trierarch_console::output::{emit, note};
 use trierarch_console::text_file;
+use trierarch_session::{Session, escape};
 
-use super::{collection, find, list, routes, say};
-use crate::escape;
-use crate::session::Session;
+use super::routes::{self, collection, find};
+use crate::output::{say, table};
 
 /// How often, and at which interval, a new kind is requested until it is served.
 const SERVING_ATTEMPTS: u32 = 300;
@@ -28,7 +28,7 @@ const SERVING_PAUSE: Duration = Duration::from_millis(100);
 type Environment<'a> = &'a dyn Fn(&str) -> Option<String>;
 
 #[derive(clap::Subcommand, Debug)]
-pub enum Action {
+pub(super) enum Action {
     /// Add a target, or change its credentials. A repository is created if the location has none
     Add(AddArgs),
     /// List the targets
@@ -47,7 +47,7 @@ pub enum Action {
 #[command(after_help = "\
 For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_REGION or AWS_ENDPOINT_URL.
 If the target exists, the settings that you leave out stay as they are.")]
-pub struct AddArgs {
+pub(super) struct AddArgs {
     /// Name of the target
     #[arg(value_parser = parse_label)]
     name: String,
@@ -72,7 +72,7 @@ struct Write {
     former: Option<Value>,
 }
 
-pub async fn run(session: &Session, action: &Action) -> anyhow::Result<()> {
+pub(super) async fn run(session: &Session, action: &Action) -> anyhow::Result<()> {
     ensure!(
         !session.namespace_given || matches!(action, Action::List),
         "a target belongs to the whole cluster: leave out --namespace, and restrict its use with --namespaces"
@@ -363,7 +363,7 @@ async fn show(session: &Session) -> anyhow::Result<()> {
         ]
         .map(str::to_owned)
     };
-    emit(&list::table(
+    emit(&table(
         "NAME\tLOCATION\tNAMESPACES\tSTATE",
         items(&found, "items").map(row),
     ))

@@ -4,22 +4,23 @@ mod list;
 mod restore;
 mod routes;
 mod schedule;
+mod selection;
 mod target;
 
 use std::borrow::Cow;
-use std::fmt::Display;
 
 use anyhow::{Context as _, anyhow};
 use http::Method;
 use serde_json::json;
 use trierarch_api::backups::{self, Backup};
 use trierarch_client::Request;
-use trierarch_console::output::line;
 use trierarch_console::terminal::escaped;
+use trierarch_session::globals::Globals;
+use trierarch_session::{Session, escape};
 
-use crate::commands::history::refuse_empty_namespace;
-use crate::globals::Globals;
-use crate::session::Session;
+use self::selection::Selection;
+use crate::flags::refuse_empty_namespace;
+use crate::output::{counted, say, size};
 
 /// Arguments of `backup`.
 #[derive(clap::Args, Debug)]
@@ -72,13 +73,6 @@ enum Action {
     Schedule(schedule::Args),
 }
 
-#[derive(clap::Args, Debug)]
-struct Selection {
-    /// The backup target to use, if there are several
-    #[arg(long, value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
-    target: Option<String>,
-}
-
 /// Runs `backup`.
 ///
 /// # Errors
@@ -113,7 +107,7 @@ async fn dispatch(args: &Args) -> anyhow::Result<()> {
 }
 
 async fn create(session: &Session, target: Option<&str>) -> anyhow::Result<()> {
-    let path = backups::path(&crate::escape(&session.namespace));
+    let path = backups::path(&escape(&session.namespace));
     let request = Request::json(Method::POST, path, &json!({"target": target.unwrap_or_default()}));
     let state = "the backup is complete only if `trierarch backup list` shows it";
     let done = routes::follow(session, request, state).await?;
@@ -141,32 +135,7 @@ async fn delete(session: &Session, name: &str, target: Option<&str>) -> anyhow::
 
 fn describe(backup: &Backup) -> String {
     let (objects, claims) = (counted(backup.objects, "object"), counted(backup.claims, "claim"));
-    format!("{objects}, and {} in {claims}", list::size(backup.bytes))
-}
-
-fn counted(count: impl Display, noun: &str) -> String {
-    let count = count.to_string();
-    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
-}
-
-/// Prints a line that contains text from the server.
-fn say(text: impl Display) -> anyhow::Result<()> {
-    line(escaped(&text.to_string()))
-}
-
-/// Returns the path of a collection in the group of the backups' kinds.
-fn collection(namespace: Option<&str>, resource: &str) -> String {
-    let scope = namespace.map(|name| format!("/namespaces/{}", crate::escape(name)));
-    let (group, version) = (backups::GROUP, backups::VERSION);
-    format!("/apis/{group}/{version}{}/{resource}", scope.unwrap_or_default())
-}
-
-/// Reads an object that may not exist.
-async fn find(session: &Session, path: &str) -> anyhow::Result<Option<serde_json::Value>> {
-    match Box::pin(session.client.get(path)).await {
-        Err(error) if error.is_not_found() => Ok(None),
-        result => Ok(Some(result?)),
-    }
+    format!("{objects}, and {} in {claims}", size(backup.bytes))
 }
 
 #[cfg(test)]

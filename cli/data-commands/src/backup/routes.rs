@@ -12,10 +12,10 @@ use trierarch_api::backups::{self, Backup, Listing, Update};
 use trierarch_client::{Error as ClientError, Request};
 use trierarch_console::output::note;
 use trierarch_console::progress::Display;
+use trierarch_session::errors::as_api_error;
+use trierarch_session::{Session, escape};
 
-use crate::errors::as_api_error;
-use crate::escape;
-use crate::session::Session;
+use crate::output::age;
 
 /// A master sends a line every few seconds, so this much silence means that the connection is lost.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
@@ -23,10 +23,25 @@ const SILENCE_MAX: Duration = Duration::from_secs(60);
 const READ_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Explains an empty list. It must not depend on whether such backups exist.
-pub const EARLIER_NAMESPACE: &str = "Only a cluster administrator can see and restore the backups of an earlier namespace \
-    of this name, such as those from before the namespace was restored.";
+pub(super) const EARLIER_NAMESPACE: &str = "Only a cluster administrator can see and restore the backups of an \
+    earlier namespace of this name, such as those from before the namespace was restored.";
 
-pub fn backup_path(namespace: &str, name: &str, suffix: &str, target: Option<&str>) -> String {
+/// Returns the path of a collection in the group of the backups' kinds.
+pub(super) fn collection(namespace: Option<&str>, resource: &str) -> String {
+    let scope = namespace.map(|name| format!("/namespaces/{}", escape(name)));
+    let (group, version) = (backups::GROUP, backups::VERSION);
+    format!("/apis/{group}/{version}{}/{resource}", scope.unwrap_or_default())
+}
+
+/// Reads an object that may not exist.
+pub(super) async fn find(session: &Session, path: &str) -> anyhow::Result<Option<Value>> {
+    match Box::pin(session.client.get(path)).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        result => Ok(Some(result?)),
+    }
+}
+
+pub(super) fn backup_path(namespace: &str, name: &str, suffix: &str, target: Option<&str>) -> String {
     let collection = backups::path(&escape(namespace));
     format!("{collection}/{}{suffix}{}", escape(name), query(target))
 }
@@ -47,7 +62,7 @@ fn explain(error: anyhow::Error) -> anyhow::Error {
     }
 }
 
-pub async fn read(session: &Session, path: String) -> anyhow::Result<Value> {
+pub(super) async fn read(session: &Session, path: String) -> anyhow::Result<Value> {
     let request = Request {
         timeout: session.request_timeout().or(Some(READ_TIMEOUT)),
         ..Request::get(path)
@@ -56,13 +71,13 @@ pub async fn read(session: &Session, path: String) -> anyhow::Result<Value> {
 }
 
 /// Lists the backups of one namespace, or of all.
-pub async fn list(session: &Session, namespace: Option<&str>, target: Option<&str>) -> anyhow::Result<Listing> {
+pub(super) async fn list(session: &Session, namespace: Option<&str>, target: Option<&str>) -> anyhow::Result<Listing> {
     let path = namespace.map_or_else(|| backups::ALL_PATH.to_owned(), |name| backups::path(&escape(name)));
     Ok(serde_json::from_value(read(session, path + &query(target)).await?)?)
 }
 
 /// Returns the backups, oldest first. Fails if a target cannot be read, because it may have a newer backup.
-pub async fn complete_list(
+pub(super) async fn complete_list(
     session: &Session,
     namespace: Option<&str>,
     target: Option<&str>,
@@ -77,7 +92,7 @@ pub async fn complete_list(
 }
 
 /// Returns the name and the target of the backup that the user means.
-pub async fn named_or_newest(
+pub(super) async fn named_or_newest(
     session: &Session,
     name: Option<&str>,
     target: Option<&str>,
@@ -96,14 +111,15 @@ pub async fn named_or_newest(
     Ok((newest.name, Some(newest.target)))
 }
 
-pub fn announce(newest: &Backup) {
-    let (name, namespace, age) = (&newest.name, &newest.namespace, super::list::age(newest.time));
+pub(super) fn announce(newest: &Backup) {
+    let Backup { name, namespace, .. } = newest;
+    let age = age(newest.time);
     note(format!("The newest backup of {namespace} is {name}, taken {age} ago."));
 }
 
 /// Starts an operation and returns its last update. `state` tells the user where things stand if the connection is lost.
 /// The request is sent only once.
-pub async fn follow(session: &Session, request: Request, state: &str) -> anyhow::Result<Update> {
+pub(super) async fn follow(session: &Session, request: Request, state: &str) -> anyhow::Result<Update> {
     let stream = match timeout(SILENCE_MAX, Box::pin(session.stream(request))).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) if matches!(error.downcast_ref(), Some(ClientError::Transport { unsent: false, .. })) => {

@@ -8,14 +8,16 @@ use std::time::Duration;
 use futures::Stream;
 use serde_json::Value;
 use tokio::sync::OnceCell;
-pub use trierarch_client::warning::parse_warnings;
+use trierarch_client::warning::parse_warnings;
 use trierarch_client::{Client, Error as ClientError, Request, Response};
 use trierarch_console::clock;
 use trierarch_console::output::note;
 
-use super::config::{self, Connection};
-use super::discovery::Discovery;
-use super::globals::Globals;
+use crate::connection::{self, Connection};
+use crate::discovery::{Discovery, group_version, legacy_versions};
+use crate::globals::Globals;
+
+const AGGREGATED_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
 
 /// The maximum number of characters of a body that `-v=8` prints.
 const LOGGED_BODY_CHARS_MAX: usize = 10_240;
@@ -38,7 +40,7 @@ impl Session {
     /// Reads the configuration and builds the client. No request is sent yet.
     ///
     /// # Errors
-    /// Returns the same errors as [`config::connect`], or an error if the namespace is invalid.
+    /// Returns an error if a file, context, cluster or user does not exist, or if the namespace is invalid.
     pub fn open(globals: &Globals) -> anyhow::Result<Self> {
         anyhow::ensure!(
             !globals.match_server_version,
@@ -48,7 +50,7 @@ impl Session {
         let mut globals = globals.clone();
         globals.namespace.take_if(|namespace| namespace.is_empty());
 
-        let Connection { client, namespace } = config::connect(&globals)?;
+        let Connection { client, namespace } = connection::connect(&globals)?;
         crate::path_segment::check_namespace(&namespace)?;
         Ok(Self {
             client,
@@ -171,6 +173,45 @@ impl Session {
             .parse_request_timeout()
             .ok()
             .filter(|limit| !limit.is_zero())
+    }
+}
+
+impl Discovery {
+    /// Fetches the discovery documents from the server.
+    ///
+    /// # Errors
+    /// Returns an error if the request for `/api` or `/apis` fails.
+    pub async fn fetch(session: &Session) -> anyhow::Result<Self> {
+        let request = |path: &str| Request {
+            accept: Some(AGGREGATED_ACCEPT.to_owned()),
+            ..Request::get(path)
+        };
+        let (core, groups) = futures::try_join!(session.json(request("/api")), session.json(request("/apis")))?;
+        let mut found = Self::default();
+        for document in [&core, &groups] {
+            if document["kind"] == "APIGroupDiscoveryList" {
+                found.add_aggregated(document);
+            } else {
+                found.add_legacy(session, document).await?;
+            }
+        }
+        Ok(found)
+    }
+
+    async fn add_legacy(&mut self, session: &Session, document: &Value) -> anyhow::Result<()> {
+        for (group, version) in legacy_versions(document) {
+            self.versions.push(group_version(&group, &version));
+            let path = if group.is_empty() {
+                format!("/api/{version}")
+            } else {
+                format!("/apis/{group}/{version}")
+            };
+            // An unavailable aggregated API server hides only its own group.
+            if let Ok(list) = session.json(Request::get(path)).await {
+                self.add_resource_list(&group, &version, &list);
+            }
+        }
+        Ok(())
     }
 }
 

@@ -6,14 +6,9 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use trierarch_client::Request;
 
-use super::errors::NoResource;
-use super::path_segment::Name;
-use super::print::name;
-use super::session::Session;
-
-const AGGREGATED_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
+use crate::errors::NoResource;
+use crate::path_segment::{Name, escape};
 
 /// One resource type in one API version.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -52,7 +47,7 @@ impl Resource {
 
     /// Returns the prefix that commands print before an object's name, such as `pod` or `deployment.apps`.
     pub fn kind_name(&self) -> String {
-        name::kind(&self.api_version(), &self.kind)
+        qualified_kind(&self.api_version(), &self.kind)
     }
 
     /// Returns the name that error messages use, such as `pods` or `deployments.apps`.
@@ -69,8 +64,9 @@ impl Resource {
         self.verbs.iter().any(|supported| supported == verb)
     }
 
-    /// Returns the URL path of an object.
-    pub(crate) fn object_path(&self, namespace: Option<&str>, name: &Name) -> String {
+    /// Internal: returns the URL path of an object.
+    #[doc(hidden)]
+    pub fn object_path(&self, namespace: Option<&str>, name: &Name) -> String {
         format!("{}/{}", self.collection_path(namespace), escape(name))
     }
 
@@ -94,17 +90,13 @@ impl Resource {
     }
 }
 
-/// Percent-encodes a URL path segment or query value.
-pub fn escape(text: &str) -> String {
-    let mut out = String::new();
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
+/// Returns the lower-case kind with its group, such as `pod` or `deployment.apps`.
+pub fn qualified_kind(api_version: &str, kind: &str) -> String {
+    let kind = kind.to_lowercase();
+    match api_version.split_once('/') {
+        Some((group, _)) if !group.is_empty() => format!("{kind}.{group}"),
+        _ => kind,
     }
-    out
 }
 
 /// All resources and API versions that a server serves.
@@ -117,28 +109,7 @@ pub struct Discovery {
 }
 
 impl Discovery {
-    /// Fetches the discovery documents from the server.
-    ///
-    /// # Errors
-    /// Returns an error if the request for `/api` or `/apis` fails.
-    pub async fn fetch(session: &Session) -> anyhow::Result<Self> {
-        let request = |path: &str| Request {
-            accept: Some(AGGREGATED_ACCEPT.to_owned()),
-            ..Request::get(path)
-        };
-        let (core, groups) = futures::try_join!(session.json(request("/api")), session.json(request("/apis")))?;
-        let mut found = Self::default();
-        for document in [&core, &groups] {
-            if document["kind"] == "APIGroupDiscoveryList" {
-                found.add_aggregated(document);
-            } else {
-                found.add_legacy(session, document).await?;
-            }
-        }
-        Ok(found)
-    }
-
-    fn add_aggregated(&mut self, document: &Value) {
+    pub(crate) fn add_aggregated(&mut self, document: &Value) {
         for group in document["items"].as_array().into_iter().flatten() {
             let group_name = text(&group["metadata"]["name"]);
             for version in group["versions"].as_array().into_iter().flatten() {
@@ -167,32 +138,7 @@ impl Discovery {
         }
     }
 
-    async fn add_legacy(&mut self, session: &Session, document: &Value) -> anyhow::Result<()> {
-        let mut versions: Vec<(String, String)> = texts(&document["versions"])
-            .into_iter()
-            .map(|version| (String::new(), version))
-            .collect();
-        for group in document["groups"].as_array().into_iter().flatten() {
-            for version in group["versions"].as_array().into_iter().flatten() {
-                versions.push((text(&group["name"]), text(&version["version"])));
-            }
-        }
-        for (group, version) in versions {
-            self.versions.push(group_version(&group, &version));
-            let path = if group.is_empty() {
-                format!("/api/{version}")
-            } else {
-                format!("/apis/{group}/{version}")
-            };
-            // An unavailable aggregated API server hides only its own group.
-            if let Ok(list) = session.json(Request::get(path)).await {
-                self.add_resource_list(&group, &version, &list);
-            }
-        }
-        Ok(())
-    }
-
-    fn add_resource_list(&mut self, group: &str, version: &str, list: &Value) {
+    pub(crate) fn add_resource_list(&mut self, group: &str, version: &str, list: &Value) {
         let entries = list["resources"].as_array().map(Vec::as_slice).unwrap_or_default();
         for entry in entries.iter().filter(|entry| !text(&entry["name"]).contains('/')) {
             let plural = text(&entry["name"]);
@@ -301,7 +247,21 @@ impl Discovery {
     }
 }
 
-fn group_version(group: &str, version: &str) -> String {
+/// Returns each group and version that a legacy discovery document lists.
+pub(crate) fn legacy_versions(document: &Value) -> Vec<(String, String)> {
+    let mut versions: Vec<(String, String)> = texts(&document["versions"])
+        .into_iter()
+        .map(|version| (String::new(), version))
+        .collect();
+    for group in document["groups"].as_array().into_iter().flatten() {
+        for version in group["versions"].as_array().into_iter().flatten() {
+            versions.push((text(&group["name"]), text(&version["version"])));
+        }
+    }
+    versions
+}
+
+pub(crate) fn group_version(group: &str, version: &str) -> String {
     if group.is_empty() {
         version.to_owned()
     } else {
@@ -318,73 +278,4 @@ fn texts(value: &Value) -> Vec<String> {
 }
 
 #[cfg(test)]
-pub mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    /// Returns the discovery data of a small server.
-    pub fn sample_discovery() -> Discovery {
-        let resource = |plural: &str, kind: &str, short: &[&str], categories: &[&str], scope: &str| {
-            json!({"resource": plural, "responseKind": {"kind": kind}, "singularResource": kind.to_lowercase(), "scope": scope,
-                "verbs": ["list", "get"], "shortNames": short, "categories": categories, "subresources": [{"subresource": "status"}]})
-        };
-        let mut discovery = Discovery::default();
-        discovery.add_aggregated(&json!({"items": [{"metadata": {}, "versions": [{"version": "v1", "resources": [
-            resource("pods", "Pod", &["po"], &["all"], "Namespaced"), resource("services", "Service", &["svc"], &["all"], "Namespaced"),
-            resource("events", "Event", &["ev"], &[], "Namespaced"), resource("namespaces", "Namespace", &["ns"], &[], "Cluster")]}]}]}));
-        discovery.add_aggregated(&json!({"items": [
-            {"metadata": {"name": "apps"}, "versions": [{"version": "v1", "resources": [resource("deployments", "Deployment", &["deploy"], &["all"], "Namespaced")]},
-                {"version": "v1beta1", "resources": [resource("deployments", "Deployment", &["deploy"], &["all"], "Namespaced")]}]},
-            {"metadata": {"name": "events.k8s.io"}, "versions": [{"version": "v1", "resources": [resource("events", "Event", &["ev"], &[], "Namespaced")]}]},
-            {"metadata": {"name": "networking.k8s.io"}, "versions": [{"version": "v1", "resources": [resource("ingresses", "Ingress", &["ing"], &[], "Namespaced")]}]}]}));
-        discovery
-    }
-
-    #[test]
-    fn names_resolve_to_resources() {
-        let discovery = sample_discovery();
-        for (word, expected) in [
-            ("po", "v1 pods"),
-            ("pod", "v1 pods"),
-            ("Pods", "v1 pods"),
-            ("deploy", "apps/v1 deployments"),
-            ("deployments.apps", "apps/v1 deployments"),
-            ("deployments.v1beta1.apps", "apps/v1beta1 deployments"),
-            ("events", "v1 events"),
-            ("events.events.k8s.io", "events.k8s.io/v1 events"),
-            ("ev.v1.events.k8s.io", "events.k8s.io/v1 events"),
-            ("ingress.networking", "networking.k8s.io/v1 ingresses"),
-        ] {
-            let found = discovery.resource(word).expect(word);
-            assert_eq!(format!("{} {}", found.api_version(), found.plural), expected, "{word}");
-        }
-        assert_eq!(
-            discovery.resource("zzz").expect_err("no such").to_string(),
-            "the server doesn't have a resource type \"zzz\""
-        );
-    }
-
-    #[test]
-    fn categories_hold_each_resource_once() {
-        let all: Vec<String> = sample_discovery()
-            .category_or_resource("all")
-            .expect("a category")
-            .iter()
-            .map(|resource| resource.group_resource())
-            .collect();
-        assert_eq!(all, ["pods", "services", "deployments.apps"]);
-    }
-
-    #[test]
-    #[expect(deprecated, reason = "the released method must keep its results")]
-    fn resource_paths() {
-        let discovery = sample_discovery();
-        let path_of = |word: &str, namespace: Option<&str>, name: &str| {
-            discovery.resource(word).expect(word).path(namespace, name)
-        };
-        assert_eq!(path_of("po", Some("shop"), "a b"), "/api/v1/namespaces/shop/pods/a%20b");
-        assert_eq!(path_of("deploy", None, ""), "/apis/apps/v1/deployments");
-        assert_eq!(path_of("ns", Some("ignored"), "x"), "/api/v1/namespaces/x");
-    }
-}
+pub(crate) mod tests;

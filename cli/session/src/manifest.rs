@@ -1,15 +1,19 @@
-//! Loads objects from YAML and JSON files, directories and standard input. Lists are flattened into their items.
+//! Loads objects from YAML and JSON files, directories and standard input, and resolves their resource types and
+//! namespaces. Lists are flattened into their items.
 
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use anyhow::{Context as _, anyhow, bail};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use serde_json::Value;
 use trierarch_api::decode;
 
 use crate::bool_flag::BoolFlag as _;
+use crate::discovery::{Discovery, Resource};
+use crate::path_segment::check_namespace;
 
 /// The error for an empty file.
-pub(crate) const NO_OBJECTS: &str = "no objects passed to apply";
+pub const NO_OBJECTS: &str = "no objects passed to apply";
 
 /// The flags of commands that read files.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -128,7 +132,7 @@ pub fn decode(text: &str, source: &str, found: &mut Vec<Loaded>) -> anyhow::Resu
 }
 
 /// Warns about a no-break space that became part of a key or value, which the later error would not reveal.
-pub(crate) fn warn_about_whitespace(text: &str, source: &str) {
+pub fn warn_about_whitespace(text: &str, source: &str) {
     if let Some(hint) = decode::misplaced_whitespace(text) {
         trierarch_console::output::note(format!("Warning: {source}: {hint}"));
     }
@@ -199,11 +203,73 @@ pub fn document_objects(document: Value) -> anyhow::Result<Vec<Value>> {
     Ok(vec![document])
 }
 
+/// Returns the resource type and namespace of an object from a file. Sets the object's namespace if it has none.
+///
+/// # Errors
+/// Returns an error if the kind does not exist, or if `-n` conflicts with the object's namespace.
+pub fn resolve_object(
+    discovery: &Discovery,
+    manifest: &mut Loaded,
+    namespace: &str,
+    namespace_given: bool,
+) -> anyhow::Result<(Arc<Resource>, Option<String>)> {
+    let text = |field: &str| manifest.object[field].as_str().unwrap_or_default().to_owned();
+    let (api_version, kind) = (text("apiVersion"), text("kind"));
+    let meta = |field: &str| {
+        manifest.object["metadata"][field]
+            .as_str()
+            .unwrap_or_default()
+            .to_owned()
+    };
+    let object_namespace = meta("namespace");
+    let Some(resource) = discovery.by_kind(&api_version, &kind) else {
+        return Err(anyhow!(
+            "resource mapping not found for name: {:?} namespace: {object_namespace:?} from {:?}: no matches for kind {kind:?} in version {api_version:?}\nensure CRDs are installed first",
+            meta("name"),
+            manifest.source
+        ));
+    };
+    // YAML reads `namespace: 2024` as a number, which must not count as a missing namespace.
+    let metadata = &manifest.object["metadata"];
+    ensure!(
+        (metadata.is_object() || metadata.is_null())
+            && (metadata["namespace"].is_string() || metadata["namespace"].is_null()),
+        "unable to decode {:?}: metadata must be an object, and its namespace a string",
+        manifest.source
+    );
+    if !resource.namespaced {
+        return Ok((resource, None));
+    }
+    if object_namespace.is_empty() {
+        manifest.object["metadata"]["namespace"] = Value::String(namespace.to_owned());
+        return Ok((resource, Some(namespace.to_owned())));
+    }
+    if namespace_given {
+        require_namespace(&object_namespace, namespace)?;
+    }
+    check_namespace(&object_namespace)?;
+    Ok((resource, Some(object_namespace)))
+}
+
+/// Checks that an object is in the namespace of the command.
+///
+/// # Errors
+/// Returns an error, worded as in kubectl, if the namespaces differ.
+pub fn require_namespace(object_namespace: &str, namespace: &str) -> anyhow::Result<()> {
+    if object_namespace != namespace {
+        bail!(
+            "the namespace from the provided object {object_namespace:?} does not match the namespace {namespace:?}. You must pass '--namespace={object_namespace}' to perform this operation."
+        );
+    }
+    Ok(())
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::discovery::tests::sample_discovery;
 
     fn kinds(text: &str) -> anyhow::Result<Vec<String>> {
         let mut found = Vec::new();
@@ -302,5 +368,35 @@ mod tests {
                 "{loaded:?}"
             );
         }
+    }
+
+    #[test]
+    fn objects_of_files_get_their_namespace() {
+        let mut pod = Loaded {
+            object: json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "x"}}),
+            source: "f".to_owned(),
+        };
+        let (_, namespace) = resolve_object(&sample_discovery(), &mut pod, "shop", true).expect("the kind exists");
+        assert_eq!(
+            (namespace.as_deref(), &pod.object["metadata"]["namespace"]),
+            (Some("shop"), &json!("shop"))
+        );
+        pod.object["metadata"]["namespace"] = json!("other");
+        let error = resolve_object(&sample_discovery(), &mut pod, "shop", true)
+            .expect_err("they differ")
+            .to_string();
+        assert!(
+            error
+                .starts_with("the namespace from the provided object \"other\" does not match the namespace \"shop\"."),
+            "{error}"
+        );
+        pod.object["kind"] = json!("Nope");
+        let error = resolve_object(&sample_discovery(), &mut pod, "shop", false)
+            .expect_err("no such kind")
+            .to_string();
+        assert!(
+            error.ends_with("no matches for kind \"Nope\" in version \"v1\"\nensure CRDs are installed first"),
+            "{error}"
+        );
     }
 }

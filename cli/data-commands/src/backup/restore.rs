@@ -15,11 +15,13 @@ use trierarch_console::output::note;
 use trierarch_console::progress::Display;
 use trierarch_history::backup::{self as objects, Options, Plan};
 use trierarch_history::shell_word;
+use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::output::cell;
+use trierarch_session::{Session, escape};
 
-use super::{Selection, counted, routes, say};
-use crate::bool_flag::BoolFlag as _;
-use crate::escape;
-use crate::session::Session;
+use super::routes;
+use super::selection::Selection;
+use crate::output::{counted, say};
 
 const POLL_PAUSE: Duration = Duration::from_millis(500);
 /// How long the state of a restore may be unreadable, as during a change of leader.
@@ -30,7 +32,7 @@ const OUTAGE_MAX: Duration = Duration::from_secs(60);
 #[command(after_help = "\
 Objects that exist are left as they are. If a restore fails or is interrupted, run it again with the backup's name to \
 continue it.")]
-pub struct Args {
+pub(super) struct Args {
     /// Name of the backup [default: the newest]
     name: Option<String>,
     /// Restore the newest backup of every namespace, except those whose names start with kube-
@@ -73,7 +75,7 @@ struct Started {
     failures: Vec<String>,
 }
 
-pub async fn run(session: &Session, args: &Args) -> anyhow::Result<()> {
+pub(super) async fn run(session: &Session, args: &Args) -> anyhow::Result<()> {
     let target = args.selection.target.as_deref();
     if let Some(node) = &args.node {
         Box::pin(check_node(session, node)).await?;
@@ -398,7 +400,7 @@ fn progress(claims: &[ClaimProgress]) -> Option<(String, u64, u64)> {
     };
     let message = trierarch_api::json::or(&waiting.message, "waiting");
     Some((
-        crate::commands::history::cell(Some(&format!("{}: {message}", waiting.claim))),
+        cell(Some(&format!("{}: {message}", waiting.claim))),
         claims.iter().map(done).sum(),
         claims.iter().map(|claim| claim.total_bytes).sum(),
     ))
