@@ -1,8 +1,10 @@
 //! Shares the ledger between the parts of the agent, and keeps it on disk.
 
 use std::collections::BTreeMap;
+use std::os::unix::net::UnixListener;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, OnceLock};
 use std::{fs, io};
 
 use anyhow::{Context as _, Result, bail};
@@ -14,7 +16,7 @@ use trierarch_runtime::{ContainerState, ContainerStatus, Runtime};
 
 use super::checkpoint;
 use super::ledger::Ledger;
-use crate::task::{self, Task};
+use crate::task;
 
 const CHECKPOINT: &str = "devices.json";
 
@@ -32,6 +34,11 @@ pub(crate) struct Devices {
     saved: Mutex<Vec<u8>>,
     /// Signals a change of the resources, their devices or their health.
     pub(crate) changed: watch::Sender<()>,
+    /// The sockets outlive their components, because a new `kubelet.sock` makes all plug-ins restart.
+    pub(super) registration_socket: OnceLock<UnixListener>,
+    pub(super) pod_resources_socket: OnceLock<UnixListener>,
+    /// Whether the checkpoint has been compared with the node's pods. From then on, only their workers free devices.
+    pub(super) has_checked_holders: AtomicBool,
 }
 
 /// The latest plug-in that has registered a resource.
@@ -40,7 +47,6 @@ pub(super) struct Plugin {
     pub(super) socket: PathBuf,
     /// Counts the registrations, so that the last report of a replaced plug-in is ignored.
     pub(super) generation: u64,
-    pub(super) watcher: Option<Task>,
     /// Held from choosing devices until they are in the ledger.
     pub(super) allocating: Arc<tokio::sync::Mutex<()>>,
 }

@@ -11,17 +11,16 @@ use super::ledger::{Resource, is_extended};
 use super::manager::Devices;
 use super::messages::{DeviceList, Options};
 use crate::grpc::client::{Responses, call};
-use crate::task::Task;
 
 const API_VERSION: &str = "v1beta1";
 const RESOURCES_MAX: usize = 1024;
-const RECONNECT_DELAY: Duration = Duration::from_secs(2);
 /// The pause after each list, which bounds the work that a plug-in can cause.
 const LIST_PAUSE: Duration = Duration::from_millis(50);
 
 impl Devices {
-    /// Makes the plug-in at `socket` the provider of a resource, in place of any earlier one.
-    pub(crate) fn register(self: &Arc<Self>, name: &str, socket: PathBuf, versions: &[String]) -> Result<()> {
+    /// Makes the plug-in at `socket` the provider of a resource, in place of any earlier one. The component
+    /// `DevicePlugins` then connects to it.
+    pub(crate) fn register(&self, name: &str, socket: PathBuf, versions: &[String]) -> Result<()> {
         self.check_readable()?;
         ensure!(
             versions.iter().any(|version| version == API_VERSION),
@@ -39,31 +38,14 @@ impl Devices {
         ledger.resources.entry(name.to_owned()).or_default().connected = None;
         let plugin = plugins.entry(name.to_owned()).or_default();
         plugin.generation += 1;
-        plugin.socket.clone_from(&socket);
-        plugin.watcher = Some(Task::spawn(Arc::clone(self).follow(
-            name.to_owned(),
-            socket,
-            plugin.generation,
-        )));
+        plugin.socket = socket;
         self.changed.send_replace(());
         tracing::info!(name, "Registered a device plug-in");
         Ok(())
     }
 
-    /// Keeps a connection to the plug-in, until it is replaced or its resource is forgotten.
-    async fn follow(self: Arc<Self>, name: String, socket: PathBuf, generation: u64) {
-        let mut last_error = String::new();
-        loop {
-            let Err(error) = self.read_lists(&name, &socket, generation).await;
-            self.update(&name, generation, |resource| resource.connected.take().is_some());
-            if std::mem::replace(&mut last_error, format!("{error:#}")) != last_error {
-                tracing::warn!(name, error = last_error, "Lost the connection to a device plug-in");
-            }
-            tokio::time::sleep(RECONNECT_DELAY).await;
-        }
-    }
-
-    async fn read_lists(
+    /// Connects to a plug-in, and copies its lists to the ledger until the connection fails.
+    pub(super) async fn read_lists(
         self: &Arc<Self>,
         name: &str,
         socket: &Path,
@@ -88,7 +70,7 @@ impl Devices {
     }
 
     /// Applies `change`, which returns whether it has changed anything.
-    fn update(&self, name: &str, generation: u64, change: impl FnOnce(&mut Resource) -> bool) {
+    pub(super) fn update(&self, name: &str, generation: u64, change: impl FnOnce(&mut Resource) -> bool) {
         let plugins = self.plugins.lock();
         if plugins.get(name).is_some_and(|plugin| plugin.generation == generation)
             && self.ledger.lock().resources.get_mut(name).is_some_and(change)

@@ -1,74 +1,128 @@
-//! Serves the node's two `kubelet.sock` sockets, and forgets pods and plug-ins that are gone.
+//! Serves the node's two `kubelet.sock` sockets.
 
-use std::collections::BTreeMap;
-use std::fs;
 use std::os::unix::fs::FileTypeExt as _;
-use std::path::{Component, Path};
-use std::sync::Arc;
+use std::os::unix::net;
+use std::path::{self, Path};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
+use std::{fs, io};
 
 use anyhow::{Result, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use prost::Message as _;
+use tokio::net::UnixListener;
 use trierarch_client::Reflector;
+use trierarch_supervision::{self as supervision, Component, StartError};
 
-use super::ledger::{is_active, requested_by};
 use super::manager::Devices;
 use super::messages::Register;
 use super::pod_resources::respond;
 use crate::context::NodeContext;
 use crate::grpc::server::{self, Handler};
-use crate::pod::quantity::get_units;
 
 const PLUGINS: &str = "device-plugins";
 const LISTEN_RETRY_DELAY: Duration = Duration::from_secs(10);
-/// How long the devices of an absent plug-in count towards the node's capacity, as with the kubelet.
-const ABSENCE_MINUTES_MAX: u32 = 5;
 
-pub(crate) async fn run(context: Arc<NodeContext>, pods: Reflector<Pod>) {
-    let directory = &context.devices.directory;
-    // Plug-ins register again when their own socket disappears, or when `kubelet.sock` is created.
-    for entry in fs::read_dir(directory.join(PLUGINS)).into_iter().flatten().flatten() {
+/// Serves one of the sockets.
+pub(crate) struct KubeletSocket {
+    devices: Arc<Devices>,
+    service: Service,
+}
+
+/// The gRPC service on a socket.
+#[derive(Clone)]
+pub(crate) enum Service {
+    /// Registers device plug-ins.
+    Registration,
+    /// Lists the devices of these pods.
+    PodResources(Reflector<Pod>),
+}
+
+pub(crate) enum Message {
+    /// The delay after a failure to create the socket has passed.
+    RetryDue,
+}
+
+impl Component for KubeletSocket {
+    type Input = (Arc<NodeContext>, Service);
+    type Message = Message;
+
+    async fn start((context, service): Self::Input, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        let devices = Arc::clone(&context.devices);
+        if matches!(service, Service::Registration) && devices.registration_socket.get().is_none() {
+            // Plug-ins register again when their own socket disappears, or when `kubelet.sock` is created.
+            remove_sockets(&devices.directory.join(PLUGINS));
+        }
+
+        let socket = Self { devices, service };
+        socket.serve(actor);
+        Ok(socket)
+    }
+
+    async fn handle(&mut self, Message::RetryDue: Message, actor: &supervision::Context<Message>) {
+        self.serve(actor);
+    }
+}
+
+impl KubeletSocket {
+    fn serve(&self, actor: &supervision::Context<Message>) {
+        let (folder, socket) = match self.service {
+            Service::Registration => (PLUGINS, &self.devices.registration_socket),
+            Service::PodResources(_) => ("pod-resources", &self.devices.pod_resources_socket),
+        };
+        let directory = self.devices.directory.join(folder);
+
+        match listen_once(&directory, socket) {
+            Ok(listener) => {
+                let serving = server::serve(listener, self.handler());
+                actor.wait_for(async move { match serving.await {} });
+                actor.succeeded();
+            }
+            Err(error) => {
+                tracing::warn!(path = %directory.display(), %error, "Could not create kubelet.sock");
+                actor.failed(&format!(
+                    "cannot create kubelet.sock in {}: {error}",
+                    directory.display()
+                ));
+                actor.after(LISTEN_RETRY_DELAY, Message::RetryDue);
+            }
+        }
+    }
+
+    fn handler(&self) -> Handler {
+        let devices = Arc::clone(&self.devices);
+        let service = self.service.clone();
+        Arc::new(move |method, request| match &service {
+            Service::Registration => register(&devices, method, request),
+            Service::PodResources(pods) => {
+                ensure!(
+                    *pods.changes().borrow() > 0,
+                    "the node has not received its pods from a master yet"
+                );
+
+                let objects = pods.objects();
+                let pods = Vec::from_iter(objects.values().map(|pod| &**pod));
+                respond(method, request, &devices.ledger.lock(), &pods)
+            }
+        })
+    }
+}
+
+fn remove_sockets(directory: &Path) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_socket()) {
             let _already_gone = fs::remove_file(entry.path());
         }
     }
-    let devices = Arc::clone(&context.devices);
-    let registration: Handler = Arc::new(move |method, request| register(&devices, method, request));
-    let (devices, listed) = (Arc::clone(&context.devices), pods.clone());
-    let pod_resources: Handler = Arc::new(move |method, request| {
-        ensure!(
-            *listed.changes().borrow() > 0,
-            "the node has not received its pods from a master yet"
-        );
-        let pods = listed.objects();
-        respond(
-            method,
-            request,
-            &devices.ledger.lock(),
-            &Vec::from_iter(pods.values().map(|pod| &**pod)),
-        )
-    });
-    let directories = [PLUGINS, "pod-resources"].map(|name| directory.join(name));
-    tokio::join!(
-        serve(&directories[0], registration),
-        serve(&directories[1], pod_resources),
-        async {
-            pods.ready().await;
-            release_absent_pods(&context, &pods);
-            forget_absent_plugins(&context, &pods).await;
-        }
-    );
 }
 
-async fn serve(directory: &Path, handler: Handler) {
-    loop {
-        match server::listen(directory, "kubelet.sock") {
-            Ok(listener) => return server::serve(listener, handler).await,
-            Err(error) => tracing::warn!(path = %directory.display(), %error, "Could not create kubelet.sock"),
-        }
-        tokio::time::sleep(LISTEN_RETRY_DELAY).await;
-    }
+/// Returns a listener for `socket`, which is created unless an earlier run of the component has done that.
+fn listen_once(directory: &Path, socket: &OnceLock<net::UnixListener>) -> io::Result<UnixListener> {
+    let socket = match socket.get() {
+        Some(existing) => existing,
+        None => server::listen(directory, "kubelet.sock").map(|created| socket.get_or_init(|| created))?,
+    };
+    UnixListener::from_std(socket.try_clone()?)
 }
 
 pub(super) fn register(devices: &Arc<Devices>, method: &str, request: &[u8]) -> Result<Option<Vec<u8>>> {
@@ -82,68 +136,49 @@ pub(super) fn register(devices: &Arc<Devices>, method: &str, request: &[u8]) -> 
     } = Register::decode(request)?;
     let relative = Path::new(endpoint.trim_start_matches('/'));
     ensure!(
-        relative.file_name().is_some() && relative.components().all(|part| part != Component::ParentDir),
+        relative.file_name().is_some() && relative.components().all(|part| part != path::Component::ParentDir),
         "the endpoint {endpoint:?} is not a file in /var/lib/kubelet/{PLUGINS}"
     );
     devices.register(&resource, devices.directory.join(PLUGINS).join(relative), &[version])?;
     Ok(Some(Vec::new()))
 }
 
-/// Frees the devices of the pods that ended after the checkpoint was written.
-fn release_absent_pods(context: &NodeContext, pods: &Reflector<Pod>) {
-    let holders = Vec::from_iter(context.devices.ledger.lock().pods.keys().cloned());
-    for uid in holders {
-        if !pods
-            .objects()
-            .values()
-            .any(|pod| pod.metadata.uid.as_ref() == Some(&uid) && is_active(pod))
-        {
-            context.devices.release(&uid, &context.runtime);
-        }
-    }
-}
+#[cfg(test)]
+mod tests {
+    use trierarch_supervision::{Child, Components};
 
-/// Forgets the devices of a plug-in that stays away, and then its resource once no pod can depend on it.
-async fn forget_absent_plugins(context: &NodeContext, pods: &Reflector<Pod>) {
-    let (devices, mut absent_minutes) = (&context.devices, BTreeMap::<String, u32>::new());
-    let mut changes = devices.changed.subscribe();
-    let is_needed = |name: &String| {
-        let node = context.nodes.get("", &context.config.node_name);
-        let status = node.as_ref().and_then(|node| node.status.as_ref());
-        status.is_none_or(|status| get_units(status.capacity.as_ref(), name).unwrap_or(0) > 0)
-            || pods
-                .objects()
-                .values()
-                .any(|pod| is_active(pod) && requested_by(pod).any(|other| other == name))
-    };
-    loop {
-        while devices
-            .ledger
-            .lock()
-            .resources
-            .values()
-            .all(|resource| resource.connected.is_some())
-        {
-            absent_minutes.clear();
-            let _never_closed = changes.changed().await;
-        }
-        tokio::time::sleep(Duration::from_secs(60)).await;
-        {
-            let (mut plugins, mut ledger) = (devices.plugins.lock(), devices.ledger.lock());
-            ledger.resources.retain(|name, resource| {
-                let minutes = absent_minutes.entry(name.clone()).or_default();
-                *minutes = if resource.connected.is_some() { 0 } else { *minutes + 1 };
-                if *minutes >= ABSENCE_MINUTES_MAX {
-                    resource.devices.clear();
-                }
-                *minutes < ABSENCE_MINUTES_MAX || is_needed(name)
-            });
-            plugins.retain(|name, _| ledger.resources.contains_key(name));
-            absent_minutes.retain(|name, _| ledger.resources.contains_key(name));
-        }
-        devices.changed.send_replace(());
-        if let Err(error) = devices.save().await {
-            tracing::warn!(error = format!("{error:#}"), "Could not save which devices are in use");
-        }
+    use super::*;
+    use crate::grpc::client::call;
+    use crate::kubelet::tests::{context_in, fake_api};
+
+    #[actix::test]
+    async fn a_restart_keeps_the_sockets_of_plugins_and_accepts_waiting_registrations() {
+        let data_dir = tempfile::tempdir().unwrap();
+        let context = context_in(data_dir.path(), fake_api(|_| std::future::pending()).await);
+        let directory = context.devices.directory.join(PLUGINS);
+        let _stale = server::listen(&directory, "stale.sock").unwrap();
+
+        let components = Components::default();
+        let input = (Arc::clone(&context.node), Service::Registration);
+        let tree = components.start(vec![Child::new::<KubeletSocket>("socket", input)]);
+        tree.started().await;
+        assert!(!directory.join("stale.sock").exists());
+
+        let _live = server::listen(&directory, "live.sock").unwrap();
+        let mut crashes = components.crashes();
+        assert!(components.crash("socket"));
+        crashes.changed().await.unwrap();
+
+        let request = Register {
+            version: "v1beta1".into(),
+            endpoint: "live.sock".into(),
+            resource: "example.com/gpu".into(),
+        };
+        let socket = directory.join("kubelet.sock");
+        call::<()>(&socket, "v1beta1.Registration/Register", &request)
+            .await
+            .unwrap();
+        assert!(directory.join("live.sock").exists());
+        tree.stop().await;
     }
 }

@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::os::fd::AsRawFd as _;
+use std::os::unix::net;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,15 +30,18 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_secs(1);
 pub(crate) type Handler = Arc<dyn Fn(&str, &[u8]) -> Result<Option<Vec<u8>>> + Send + Sync>;
 
 /// Replaces a socket. Binds through the directory's descriptor, because a socket path is limited to 107 bytes.
-pub(crate) fn listen(directory: &Path, name: &str) -> io::Result<UnixListener> {
+pub(crate) fn listen(directory: &Path, name: &str) -> io::Result<net::UnixListener> {
     fs::create_dir_all(directory)?;
     let directory = fs::File::open(directory)?;
     let path = format!("/proc/self/fd/{}/{name}", directory.as_raw_fd());
     let _of_an_earlier_agent = fs::remove_file(&path);
-    UnixListener::bind(&path)
+
+    let listener = net::UnixListener::bind(&path)?;
+    listener.set_nonblocking(true)?;
+    Ok(listener)
 }
 
-pub(crate) async fn serve(listener: UnixListener, handler: Handler) {
+pub(crate) async fn serve(listener: UnixListener, handler: Handler) -> Infallible {
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {

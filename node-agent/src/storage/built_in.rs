@@ -12,7 +12,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use futures::future::OptionFuture;
 use serde_json::{Value, json};
 use trierarch_api::Reason;
 use trierarch_api::json::{at, flag, has, items, str_field};
@@ -21,27 +20,26 @@ use trierarch_api::transfer::{Transfer, is_restoring};
 use trierarch_api::volumes::{
     DATA_REMOVED, DIRECTORY_CREATED, DIRECTORY_PENDING, DIRECTORY_STATE, built_in_node, creator, remover, size,
 };
-use trierarch_client::{PatchKind, Reflector};
+use trierarch_client::PatchKind;
 use trierarch_runtime::{quota, trees};
+use trierarch_supervision::hold_restart;
 
 use super::claim::validate_name;
 use super::kept;
 use super::kept_space::{self, Candidate};
 use super::notes::MountRecords;
-use super::orphans::{self, OrphanReporter};
-use super::sessions::{follow, incoming, seals};
+use super::orphans;
+use super::sessions::{incoming, seals};
 use super::usage::{Measurement, has_disk_pressure, shares_file_system, shortfall_bytes};
 use crate::node::status::read_memory_and_disk;
 use crate::storage::context::StorageContext;
-use crate::task::Task;
 use crate::{clock, threads};
 
 /// The path that lists the PersistentVolumes, with details only for those of this node.
-pub(super) const OUTLINES: &str = "/api/v1/persistentvolumes?outline=true";
-const PERIOD: Duration = Duration::from_secs(10);
-/// The pause between measurements is at least this many times as long as a measurement takes.
-const MEASURING_PAUSE_FACTOR: u32 = 100;
-/// The same for the measurements of kept directories under disk pressure.
+pub(crate) const OUTLINES: &str = "/api/v1/persistentvolumes?outline=true";
+/// The time after which work on whole directories counts as stalled. They may have millions of files.
+pub(super) const DIRECTORY_TIME_LIMIT: Duration = Duration::from_secs(6 * 3600);
+/// Under disk pressure, the pause between measurements of kept directories is this many times as long as one takes.
 const PRESSURE_PAUSE_FACTOR: u32 = 10;
 
 pub(super) fn directory(context: &StorageContext, volume: &Value) -> anyhow::Result<PathBuf> {
@@ -151,8 +149,8 @@ async fn record_directory_created(context: &StorageContext, volume: &Value) -> R
     let patch =
         json!({"metadata": {"uid": volume["metadata"]["uid"], "annotations": {DIRECTORY_STATE: DIRECTORY_CREATED}}});
     match context.client().patch::<Value>(&path, PatchKind::Merge, &patch).await {
-        // It has been recorded in the meantime, or the master runs an older release. In the latter case `reconcile`
-        // tries again.
+        // It has been recorded in the meantime, or the master runs an older release. In the latter case
+        // `record_directories` tries again.
         Err(error) if error.reason() == Some(Reason::Forbidden) => Ok(()),
         outcome => outcome.map(drop),
     }
@@ -215,47 +213,45 @@ fn create(directory: &Path, bytes: u64) -> io::Result<()> {
         .try_for_each(|ancestor| File::open(ancestor)?.sync_all())
 }
 
-/// Removes released volumes, reports full and orphaned ones, and records the directories that older releases have created.
-pub(crate) async fn reconcile(context: Arc<StorageContext>) {
-    let volumes = Reflector::<Value>::start(context.client().clone(), OUTLINES);
-    volumes.ready().await;
-    let _transfers = Task::spawn(follow::run(Arc::clone(&context), volumes.clone()));
-    let mut orphans = OrphanReporter::default();
-    let (mut changes, mut due) = (volumes.changes(), tokio::time::Instant::now());
-    loop {
-        let local_volumes: Vec<_> = volumes
-            .objects()
-            .values()
-            .filter_map(|volume| Some((Arc::clone(volume), directory(&context, volume).ok()?)))
-            .collect();
-        for (volume, directory) in local_volumes.iter().filter(|(volume, _)| remover(volume).is_some()) {
-            if let Err(error) = remove(&context, volume, directory.clone(), &local_volumes).await {
-                tracing::warn!(
-                    name = at(volume, "/metadata/name"),
-                    error = format!("{error:#}"),
-                    "Could not remove a volume; will retry"
-                );
-            }
+/// Returns those of the volumes that are on this node, each with its directory.
+pub(super) fn local_volumes<'a>(
+    context: &StorageContext,
+    volumes: impl Iterator<Item = &'a Arc<Value>>,
+) -> Vec<(Arc<Value>, PathBuf)> {
+    volumes
+        .filter_map(|volume| Some((Arc::clone(volume), directory(context, volume).ok()?)))
+        .collect()
+}
+
+/// Removes the directories of released volumes. It logs each error, and returns the last one.
+pub(super) async fn remove_released(
+    context: &StorageContext,
+    local_volumes: &[(Arc<Value>, PathBuf)],
+) -> anyhow::Result<()> {
+    let mut outcome = Ok(());
+    for (volume, directory) in local_volumes.iter().filter(|(volume, _)| remover(volume).is_some()) {
+        if let Err(error) = remove(context, volume, directory.clone(), local_volumes).await {
+            let name = at(volume, "/metadata/name");
+            tracing::warn!(
+                name,
+                error = format!("{error:#}"),
+                "Could not remove a volume; will retry"
+            );
+            outcome = Err(error.context(format!("cannot remove the volume {name}")));
         }
-        Box::pin(free_kept_space(&context, &local_volumes)).await;
-        local_volumes
-            .iter()
-            .for_each(|(volume, directory)| context.volume_usage.resize(directory, claimed_bytes(volume)));
-        orphans.check(&context, &local_volumes, &volumes).await;
-        tokio::select! {
-            _ = changes.changed() => {}
-            () = context.kept_space.wanted.notified() => {}
-            Some(()) = OptionFuture::from(orphans.due.map(tokio::time::sleep_until)) => {}
-            () = tokio::time::sleep_until(due), if !local_volumes.is_empty() || !context.volume_usage.is_empty() => {
-                for (volume, _) in local_volumes.iter().filter(|(volume, directory)| creator(volume).is_some() && directory.is_dir()) {
-                    if let Err(error) = record_directory_created(&context, volume).await {
-                        tracing::debug!(name = at(volume, "/metadata/name"), %error, "Could not record a volume's directory; will retry");
-                    }
-                }
-                let (began, context) = (clock::instant_now(), Arc::clone(&context));
-                let _next_time = threads::run(move || measure(&context, &local_volumes)).await;
-                due = tokio::time::Instant::now() + PERIOD.max(began.elapsed() * MEASURING_PAUSE_FACTOR);
-            }
+    }
+    outcome
+}
+
+/// Records the directories that older releases have created.
+pub(super) async fn record_directories(context: &StorageContext, local_volumes: &[(Arc<Value>, PathBuf)]) {
+    for (volume, directory) in local_volumes {
+        if creator(volume).is_some()
+            && directory.is_dir()
+            && let Err(error) = record_directory_created(context, volume).await
+        {
+            let name = at(volume, "/metadata/name");
+            tracing::debug!(name, %error, "Could not record a volume's directory; will retry");
         }
     }
 }
@@ -281,7 +277,7 @@ fn choose_kept(context: &StorageContext, local_volumes: &[(Arc<Value>, PathBuf)]
 }
 
 /// Removes kept directories if the node has disk pressure that no eviction can end.
-async fn free_kept_space(context: &Arc<StorageContext>, local_volumes: &[(Arc<Value>, PathBuf)]) {
+pub(super) async fn free_kept_space(context: &Arc<StorageContext>, local_volumes: &[(Arc<Value>, PathBuf)]) {
     let is_needed = || context.kept_space.is_due(clock::instant_now()) && has_disk_pressure(&context.config);
     if !is_needed() {
         return;
@@ -349,7 +345,9 @@ async fn remove(
     if is_unused {
         let handle = at(volume, "/spec/csi/volumeHandle");
         context.sessions.begin_removal(handle).await;
+        let hold = hold_restart();
         threads::run(move || {
+            let _hold = hold;
             incoming::discard(&directory)?;
             let _quotas_may_be_off_by_now = quota::set_limit(&directory, 0);
             trees::remove(&directory)?;
@@ -377,7 +375,7 @@ fn measure_one(context: &StorageContext, volume: &Value, directory: &Path) -> Me
         .measure(&context.config, directory, claim, claimed_bytes(volume))
 }
 
-fn measure(context: &StorageContext, local_volumes: &[(Arc<Value>, PathBuf)]) {
+pub(super) fn measure(context: &StorageContext, local_volumes: &[(Arc<Value>, PathBuf)]) {
     let bound = || {
         local_volumes
             .iter()

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use futures::stream::{self, BoxStream};
+
 use crate::context::NodeContext;
 
 /// The CSI plug-ins and the usage of volumes. It dereferences to the [`NodeContext`].
@@ -28,6 +30,14 @@ impl StorageContext {
             volume_changes: tokio::sync::watch::Sender::new(()),
             sessions: Default::default(),
         }
+    }
+
+    /// Returns a stream of the notifications of one of the signals in this context.
+    pub(super) fn notifications(self: &Arc<Self>, signal: fn(&Self) -> &tokio::sync::Notify) -> BoxStream<'static, ()> {
+        Box::pin(stream::unfold(Arc::clone(self), move |context| async move {
+            signal(&context).notified().await;
+            Some(((), context))
+        }))
     }
 }
 

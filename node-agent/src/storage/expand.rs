@@ -5,10 +5,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use serde_json::{Value, json};
 use trierarch_api::json::{at, items};
 use trierarch_api::volumes::size;
 use trierarch_client::PatchKind;
+use trierarch_supervision::{self as supervision, Component, StartError};
 
 use super::context::StorageContext;
 use super::notes::{MountRecord, MountRecords, MountState, path_on_node};
@@ -21,16 +23,56 @@ const RESIZE_PENDING: &str = "FileSystemResizePending";
 /// The conditions that a completed expansion removes.
 const RESIZE_CONDITIONS: [&str; 4] = [RESIZE_PENDING, "Resizing", "ControllerResizeError", "NodeResizeError"];
 
-pub(crate) async fn run(context: Arc<StorageContext>) {
-    loop {
-        let claims: BTreeMap<String, MountRecord> = MountRecords::all(&context)
-            .filter_map(|(_, record)| Some((expandable_claim(&context, &record)?.clone(), record)))
+/// Polls the claims in use that the node may have to expand.
+pub(crate) struct VolumeExpansion {
+    context: Arc<StorageContext>,
+    is_polling: bool,
+}
+
+pub(crate) enum Message {
+    /// A pod has begun to use a claim, or the drivers of the claims in use may have changed.
+    ClaimUsed,
+    /// The polling interval has passed.
+    PollDue,
+}
+
+impl Component for VolumeExpansion {
+    type Input = Arc<StorageContext>;
+    type Message = Message;
+
+    /// Growing a large file system is slow.
+    const TIME_LIMIT: Duration = Duration::from_secs(3600);
+
+    async fn start(context: Self::Input, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        let uses = context.notifications(|context| &context.claim_used);
+        actor.subscribe(uses.map(|()| Message::ClaimUsed));
+        actor.notify(Message::PollDue);
+
+        Ok(Self {
+            context,
+            is_polling: false,
+        })
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        match message {
+            Message::ClaimUsed if self.is_polling => {}
+            Message::ClaimUsed | Message::PollDue => self.poll(actor).await,
+        }
+    }
+}
+
+impl VolumeExpansion {
+    async fn poll(&mut self, actor: &supervision::Context<Message>) {
+        let context = &self.context;
+        let claims: BTreeMap<String, MountRecord> = MountRecords::all(context)
+            .filter_map(|(_, record)| Some((expandable_claim(context, &record)?.clone(), record)))
             .collect();
         for (path, record) in &claims {
             let Ok(claim) = context.client().get::<Value>(path).await else {
                 continue;
             };
-            if let Err(error) = Box::pin(expand(&context, record, path, &claim)).await {
+            if let Err(error) = Box::pin(expand(context, record, path, &claim)).await {
                 let [namespace, name, uid] = ["namespace", "name", "uid"].map(|field| &claim["metadata"][field]);
                 let reference = json!({
                     "apiVersion": "v1", "kind": "PersistentVolumeClaim",
@@ -39,12 +81,14 @@ pub(crate) async fn run(context: Arc<StorageContext>) {
                 context
                     .events
                     .warn(reference, "FileSystemResizeFailed", format!("{error:#}"));
+                actor.note_error(&error);
             }
         }
-        if claims.is_empty() {
-            context.claim_used.notified().await;
-        } else {
-            tokio::time::sleep(PERIOD).await;
+        actor.succeeded();
+
+        self.is_polling = !claims.is_empty();
+        if self.is_polling {
+            actor.after(PERIOD, Message::PollDue);
         }
     }
 }
@@ -91,7 +135,12 @@ async fn expand(context: &StorageContext, record: &MountRecord, path: &str, clai
         MountState::Csi(published) => csi::expand(context, published, &volume["spec"]).await?,
         _ if record.block.is_none() && device::is_device(&local_path) => {
             let (mount_point, bytes) = (record.path.clone(), size(capacity).units().unsigned_abs());
-            threads::run(move || device::grow(&local_path, &mount_point, bytes)).await??;
+            let hold = supervision::hold_restart();
+            threads::run(move || {
+                let _hold = hold;
+                device::grow(&local_path, &mount_point, bytes)
+            })
+            .await??;
         }
         // A directory or a raw device has no file system of the agent's.
         _ => {}

@@ -13,6 +13,7 @@ mod device;
 pub(crate) mod expand;
 mod kept;
 mod kept_space;
+mod maintenance;
 mod mount;
 mod mount_options;
 pub(crate) mod movable;
@@ -35,6 +36,7 @@ use trierarch_api::volumes::{BUILT_IN, claim_name};
 use trierarch_runtime::privileges::in_user_namespace;
 
 use self::device::Device;
+pub(crate) use self::maintenance::BuiltInVolumes;
 pub(crate) use self::mount::PIN_PREFIX;
 use self::mount_options::MountOptions;
 use self::notes::{MountRecord, MountState, block_target_path, remap_kubelet_path, target_path};

@@ -2,6 +2,7 @@
 //! republishing. The objects are watched only while a driver runs on the node.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -9,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::time::Instant;
 use trierarch_api::json::flag;
 use trierarch_client::Reflector;
+use trierarch_supervision::{self as supervision, Component, StartError};
 
 use super::messages::NodeInfo;
 use super::plugins::Plugin;
@@ -52,24 +54,66 @@ pub(super) async fn refresh_limit(context: &StorageContext, plugin: &Plugin) {
     }
 }
 
-pub(super) async fn follow(context: &StorageContext) {
-    let mut running = context.plugins.running.subscribe();
-    while running.wait_for(|all| !all.is_empty()).await.is_ok() {
-        let drivers = Reflector::<Value>::start(context.client().clone(), PATH);
-        let (mut changes, mut refreshed) = (drivers.changes(), BTreeMap::new());
-        loop {
-            // A new version of a driver may be able to expand the volumes that are already published.
+/// Refreshes the volume limits of the running drivers, and lists those that require republishing.
+pub(crate) struct Drivers {
+    context: Arc<StorageContext>,
+    /// The CSIDriver objects, while a driver runs.
+    objects: Option<Reflector<Value>>,
+    refreshed: BTreeMap<String, Instant>,
+}
+
+pub(crate) enum Message {
+    /// The running drivers or a CSIDriver object have changed, or the refresh of a limit is due.
+    Reconcile,
+}
+
+impl Component for Drivers {
+    type Input = Arc<StorageContext>;
+    type Message = Message;
+
+    async fn start(context: Self::Input, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        actor.on_change(context.plugins.running.subscribe(), || Message::Reconcile);
+        actor.notify(Message::Reconcile);
+
+        Ok(Self {
+            context,
+            objects: None,
+            refreshed: BTreeMap::new(),
+        })
+    }
+
+    async fn handle(&mut self, Message::Reconcile: Message, actor: &supervision::Context<Message>) {
+        let context = &self.context;
+        let has_drivers = !context.plugins.running.borrow().is_empty();
+        actor.cancel_timer(&Message::Reconcile);
+
+        // A new version of a driver may be able to expand the volumes that are already published.
+        if has_drivers || self.objects.is_some() {
             context.claim_used.notify_one();
-            let due = step(context, &drivers, &mut refreshed).await;
-            if running.borrow().is_empty() {
-                break;
-            }
-            tokio::select! {
-                _ = running.changed() => {}
-                _ = changes.changed() => {}
-                () = tokio::time::sleep_until(due.unwrap_or_else(Instant::now)), if due.is_some() => {}
-            }
         }
+
+        if !has_drivers {
+            self.objects = None;
+            self.refreshed.clear();
+            set_republishing(context, BTreeSet::new());
+            actor.succeeded();
+            return;
+        }
+
+        let objects = self.objects.get_or_insert_with(|| {
+            let objects = Reflector::<Value>::start(context.client().clone(), PATH);
+            actor.on_change(objects.changes(), || Message::Reconcile);
+            objects
+        });
+        // After a restart, a cache that is still empty must not interrupt the republishing.
+        if *objects.changes().borrow() == 0 {
+            return;
+        }
+
+        if let Some(due) = step(context, objects, &mut self.refreshed).await {
+            actor.at(due, Message::Reconcile);
+        }
+        actor.succeeded();
     }
 }
 
@@ -99,8 +143,12 @@ async fn step(
         refreshed.insert(plugin.name.clone(), last);
         due.push(last + period);
     }
-    if *context.plugins.republishing.borrow() != republishing {
-        context.plugins.republishing.send_replace(republishing);
-    }
+    set_republishing(context, republishing);
     due.into_iter().min()
+}
+
+fn set_republishing(context: &StorageContext, drivers: BTreeSet<String>) {
+    if *context.plugins.republishing.borrow() != drivers {
+        context.plugins.republishing.send_replace(drivers);
+    }
 }

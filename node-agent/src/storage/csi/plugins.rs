@@ -2,14 +2,16 @@
 //! object lists them. Device plug-ins that register there are passed on to [`crate::devices`].
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use futures::{Stream, StreamExt as _, stream};
 use nix::sys::inotify::{AddWatchFlags, InitFlags, Inotify};
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt as _;
@@ -18,6 +20,7 @@ use tokio::sync::{Mutex, Notify, watch};
 use trierarch_api::Reason;
 use trierarch_api::json::{items, texts};
 use trierarch_client::PatchKind;
+use trierarch_supervision::{self as supervision, Component, StartError};
 
 use super::messages::{Abilities, NodeInfo, PluginInfo, RegistrationStatus};
 use super::rpc::call;
@@ -34,6 +37,10 @@ type Socket = (PathBuf, i64, i64);
 #[derive(Default)]
 pub(crate) struct Plugins {
     pub(super) running: watch::Sender<BTreeMap<Socket, Arc<Plugin>>>,
+    /// The sockets of the registered device plug-ins. Registering one again would withdraw its devices for a moment.
+    device_sockets: parking_lot::Mutex<BTreeSet<Socket>>,
+    /// Whether this agent has ever had drivers to report.
+    has_had_drivers: AtomicBool,
     /// One lock for each volume, because the specification allows only one call per volume at a time.
     volume_locks: parking_lot::Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
     /// The value that `status.volumesInUse` was last set to.
@@ -90,63 +97,139 @@ impl Plugins {
     }
 }
 
-/// Watches the registry directory and registers drivers. Returns only on an error.
-pub(super) async fn watch_registry(context: &StorageContext) -> anyhow::Result<()> {
-    let directories = ["plugins_registry", "plugins", "pods", "device-plugins", "pod-resources"]
-        .map(|name| path_on_node(context, &format!("{KUBELET}/{name}")));
-    directories.iter().try_for_each(std::fs::create_dir_all)?;
-    let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
-    inotify.add_watch(
-        &directories[0],
-        AddWatchFlags::IN_CREATE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE,
-    )?;
-    // The inotify descriptor is read as a pipe and its content ignored: any event just triggers a rescan.
-    let (mut events, mut ignored, mut is_reported) = (
-        pipe::Receiver::from_owned_fd_unchecked(inotify.as_fd().try_clone_to_owned()?)?,
-        vec![0; 4096],
-        true,
-    );
-    let mut device_plugins = BTreeSet::new();
-    loop {
-        let entries = std::fs::read_dir(&directories[0])?
-            .flatten()
-            .filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)));
-        let sockets: Vec<Socket> = entries
-            .filter(|(_, found)| found.file_type().is_socket())
-            .map(|(path, found)| (path, found.mtime(), found.mtime_nsec()))
-            .collect();
-        let (before, mut running) = (context.plugins.running.borrow().clone(), BTreeMap::new());
-        device_plugins.retain(|known| sockets.contains(known));
-        for socket in &sockets {
-            if device_plugins.contains(socket) {
+/// Watches the registry directory and registers drivers. They stay registered when the component restarts.
+pub(crate) struct PluginRegistry {
+    context: Arc<StorageContext>,
+    directory: PathBuf,
+    /// Whether the CSINode lists the running drivers with their current limits.
+    is_reported: bool,
+}
+
+pub(crate) enum Message {
+    /// The directory has changed, or the delay after a failure has passed.
+    Scan,
+    /// A driver has reported another limit of volumes.
+    LimitChanged,
+    /// The directory's events could not be read.
+    WatchFailed(io::Error),
+}
+
+impl Component for PluginRegistry {
+    type Input = Arc<StorageContext>;
+    type Message = Message;
+
+    async fn start(context: Self::Input, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        let directories = ["plugins_registry", "plugins", "pods", "device-plugins", "pod-resources"]
+            .map(|name| path_on_node(&context, &format!("{KUBELET}/{name}")));
+        for directory in &directories {
+            std::fs::create_dir_all(directory).with_context(|| format!("cannot create {}", directory.display()))?;
+        }
+
+        let [directory, ..] = directories;
+        let events = watch_directory(&directory).with_context(|| format!("cannot watch {}", directory.display()))?;
+        actor.subscribe(events.map(|read| read.map_or_else(Message::WatchFailed, |_| Message::Scan)));
+
+        let limits = context.notifications(|context| &context.plugins.limit_changed);
+        actor.subscribe(limits.map(|()| Message::LimitChanged));
+        actor.notify(Message::Scan);
+
+        // A crash may have interrupted a report.
+        let is_reported = !context.plugins.has_had_drivers.load(Ordering::Relaxed);
+        Ok(Self {
+            context,
+            directory,
+            is_reported,
+        })
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        self.is_reported &= !matches!(message, Message::LimitChanged);
+        let sockets = match message {
+            Message::Scan | Message::LimitChanged => list_sockets(&self.directory),
+            Message::WatchFailed(error) => Err(error),
+        };
+
+        match sockets {
+            Ok(sockets) => Box::pin(self.reconcile(&sockets, actor)).await,
+            Err(error) => actor.exit(&format!("cannot watch {}: {error}", self.directory.display())),
+        }
+    }
+}
+
+impl PluginRegistry {
+    /// Registers the plug-ins at new sockets, forgets those whose sockets are gone, and reports the drivers.
+    async fn reconcile(&mut self, sockets: &[Socket], actor: &supervision::Context<Message>) {
+        let plugins = &self.context.plugins;
+        let before = plugins.running.borrow().clone();
+        let mut running = BTreeMap::new();
+        let mut has_failed = false;
+
+        plugins.device_sockets.lock().retain(|known| sockets.contains(known));
+        for socket in sockets {
+            if plugins.device_sockets.lock().contains(socket) {
                 continue;
             }
             let plugin = match before.get(socket) {
                 Some(known) => Ok(Some(Arc::clone(known))),
-                None => tokio::time::timeout(REGISTRATION_TIMEOUT, register(context, &socket.0))
+                None => tokio::time::timeout(REGISTRATION_TIMEOUT, register(&self.context, &socket.0))
                     .await
                     .unwrap_or_else(|elapsed| Err(elapsed.into())),
             };
             match plugin {
                 Ok(Some(driver)) => drop(running.insert(socket.clone(), driver)),
-                Ok(None) => device_plugins.extend([socket.clone()]),
-                Err(error) => tracing::debug!(error = format!("{error:#}"), "Could not register a plug-in; will retry"),
+                Ok(None) => plugins.device_sockets.lock().extend([socket.clone()]),
+                Err(error) => {
+                    tracing::debug!(error = format!("{error:#}"), "Could not register a plug-in; will retry");
+                    actor.note_error(&error);
+                    has_failed = true;
+                }
             }
         }
-        context.plugins.running.send_replace(running.clone());
-        if !is_reported || !running.keys().eq(before.keys()) {
-            is_reported = report_drivers(context, &running)
-                .await
-                .inspect_err(|error| tracing::warn!(%error, "Could not report the node's CSI drivers to the masters"))
-                .is_ok();
+        plugins.running.send_replace(running.clone());
+
+        if !self.is_reported || !running.keys().eq(before.keys()) {
+            plugins.has_had_drivers.store(true, Ordering::Relaxed);
+            let outcome = report_drivers(&self.context, &running).await;
+            self.is_reported = outcome.is_ok();
+            if let Err(error) = outcome {
+                tracing::warn!(%error, "Could not report the node's CSI drivers to the masters");
+                actor.note_error(&error);
+            }
         }
-        let has_failed = running.len() + device_plugins.len() < sockets.len();
-        tokio::select! {
-            read = events.read(&mut ignored) => drop(read?),
-            () = context.plugins.limit_changed.notified() => is_reported = false,
-            () = tokio::time::sleep(RETRY_DELAY), if !is_reported || has_failed => {}
+
+        if has_failed || !self.is_reported {
+            actor.after(RETRY_DELAY, Message::Scan);
+        } else {
+            actor.cancel_timer(&Message::Scan);
+            actor.succeeded();
         }
     }
+}
+
+/// Reads an inotify descriptor as a pipe. Its content can be ignored, because any event just triggers a rescan.
+fn watch_directory(directory: &Path) -> io::Result<impl Stream<Item = io::Result<usize>> + use<>> {
+    let inotify = Inotify::init(InitFlags::IN_CLOEXEC | InitFlags::IN_NONBLOCK)?;
+    inotify.add_watch(
+        directory,
+        AddWatchFlags::IN_CREATE | AddWatchFlags::IN_DELETE | AddWatchFlags::IN_MOVE,
+    )?;
+
+    let events = pipe::Receiver::from_owned_fd_unchecked(inotify.as_fd().try_clone_to_owned()?)?;
+    Ok(stream::unfold(events, |mut events| async move {
+        let mut ignored = [0; 4096];
+        let read = events.read(&mut ignored).await;
+        Some((read, events))
+    }))
+}
+
+fn list_sockets(directory: &Path) -> io::Result<Vec<Socket>> {
+    let entries = std::fs::read_dir(directory)?
+        .flatten()
+        .filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)));
+    Ok(entries
+        .filter(|(_, found)| found.file_type().is_socket())
+        .map(|(path, found)| (path, found.mtime(), found.mtime_nsec()))
+        .collect())
 }
 
 /// Returns the CSI driver at the socket, or `None` for a device plug-in.

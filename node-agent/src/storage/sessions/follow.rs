@@ -10,7 +10,8 @@ use serde_json::Value;
 use trierarch_api::json::at;
 use trierarch_api::kept::is_kept;
 use trierarch_api::transfer::is_restoring;
-use trierarch_client::Reflector;
+use trierarch_client::{Reflected, Reflector};
+use trierarch_supervision::{self as supervision, Component, StartError};
 
 use super::{incoming, is_in_place, root, seals, undo};
 use crate::storage::built_in::{self, claimed_bytes};
@@ -23,56 +24,114 @@ const RETRY_PAUSE: Duration = Duration::from_secs(5);
 type Failures = BTreeMap<String, Vec<String>>;
 
 /// Puts incoming directories in place, makes seals final, undoes failed transfers, and wakes the pods that wait for a
-/// volume. This is a task of its own, because measuring or removing a directory can take long.
-pub(crate) async fn run(context: Arc<StorageContext>, volumes: Reflector<Value>) {
-    let (mut changes, mut previous) = (volumes.changes(), volumes.objects());
-    let (mut settled, mut deleted) = (Vec::new(), Vec::new());
-    let mut undone = Failures::new();
-    loop {
-        let current = volumes.objects();
-        let gone = previous.iter().filter(|(key, _)| !current.contains_key(*key));
-        deleted.extend(gone.map(|(_, volume)| at(volume, "/metadata/name").to_owned()));
-        let local: Vec<_> = current
-            .values()
-            .filter_map(|volume| Some((Arc::clone(volume), built_in::directory(&context, volume).ok()?)))
-            .collect();
+/// volume. This is a component of its own, because measuring or removing a directory can take long.
+///
+/// If a PersistentVolume is deleted while the component is down, its incoming directory is reported as an orphan.
+pub(crate) struct Transfers {
+    context: Arc<StorageContext>,
+    volumes: Reflector<Value>,
+    previous: Arc<Reflected<Value>>,
+    /// The directories that were last settled, each with whether it was being restored and whether it was kept.
+    settled: Vec<(PathBuf, bool, bool)>,
+    /// The names of the PersistentVolumes that have been deleted since then.
+    deleted: Vec<String>,
+    undone: Failures,
+}
+
+pub(crate) enum Message {
+    /// A PersistentVolume has changed, or the pause after an error has passed.
+    Reconcile,
+}
+
+impl Component for Transfers {
+    type Input = (Arc<StorageContext>, Reflector<Value>);
+    type Message = Message;
+
+    const TIME_LIMIT: Duration = built_in::DIRECTORY_TIME_LIMIT;
+
+    async fn start((context, volumes): Self::Input, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        volumes.ready().await;
+        actor.on_change(volumes.changes(), || Message::Reconcile);
+        actor.notify(Message::Reconcile);
+
+        Ok(Self {
+            context,
+            previous: volumes.objects(),
+            volumes,
+            settled: Vec::new(),
+            deleted: Vec::new(),
+            undone: Failures::new(),
+        })
+    }
+
+    async fn handle(&mut self, Message::Reconcile: Message, actor: &supervision::Context<Message>) {
+        let current = self.volumes.objects();
+        let gone = self.previous.iter().filter(|(key, _)| !current.contains_key(*key));
+        self.deleted
+            .extend(gone.map(|(_, volume)| at(volume, "/metadata/name").to_owned()));
+        let local = built_in::local_volumes(&self.context, current.values());
         let failed = failures(current.values());
-        previous = current;
+        self.previous = current;
+
+        let settled = self.settle_changes(local).await;
+        if let Err(error) = &settled {
+            tracing::warn!(%error, "Could not complete the transfer of a volume; will retry");
+        }
+
+        let undone = self.undo_new_failures(failed).await;
+        if let Err(error) = &undone {
+            tracing::warn!(%error, "Could not undo the transfer of a volume; will retry");
+        }
+
+        let outcome = settled.and(undone);
+        actor.record(&outcome);
+        match outcome {
+            Ok(()) => actor.cancel_timer(&Message::Reconcile),
+            Err(_) => actor.after(RETRY_PAUSE, Message::Reconcile),
+        }
+    }
+}
+
+impl Transfers {
+    async fn settle_changes(&mut self, local: Vec<(Arc<Value>, PathBuf)>) -> io::Result<()> {
         let states: Vec<_> = local
             .iter()
             .map(|(volume, directory)| (directory.clone(), is_restoring(volume), is_kept(volume)))
             .collect();
-        let mut has_failed = false;
-        if states != settled || !deleted.is_empty() {
-            if states != settled {
-                context.volume_changes.send_replace(());
-            }
-            let (root, names) = (root(&context), deleted.clone());
-            let outcome = threads::run(move || settle(&root, &local, &names)).await;
-            match outcome.map_err(io::Error::other).flatten() {
-                Ok(()) => (settled, deleted) = (states, Vec::new()),
-                Err(error) => {
-                    tracing::warn!(%error, "Could not complete the transfer of a volume; will retry");
-                    has_failed = true;
-                }
-            }
+        if states != self.settled {
+            self.context.volume_changes.send_replace(());
+        } else if self.deleted.is_empty() {
+            return Ok(());
         }
-        if failed != undone {
-            let (root, transfers) = (root(&context), failed.clone());
-            let outcome = threads::run(move || undo_failed(&root, &transfers)).await;
-            context.volume_changes.send_replace(());
-            match outcome.map_err(io::Error::other).flatten() {
-                Ok(()) => undone = failed,
-                Err(error) => {
-                    tracing::warn!(%error, "Could not undo the transfer of a volume; will retry");
-                    has_failed = true;
-                }
-            }
+
+        let deleted = self.deleted.clone();
+        self.change_directories(move |root| settle(root, &local, &deleted))
+            .await?;
+        self.settled = states;
+        self.deleted.clear();
+        Ok(())
+    }
+
+    async fn undo_new_failures(&mut self, failed: Failures) -> io::Result<()> {
+        if failed == self.undone {
+            return Ok(());
         }
-        tokio::select! {
-            _ = changes.changed() => {}
-            () = tokio::time::sleep(RETRY_PAUSE), if has_failed => {}
-        }
+
+        let transfers = failed.clone();
+        let outcome = self.change_directories(move |root| undo_failed(root, &transfers)).await;
+        self.context.volume_changes.send_replace(());
+        outcome.map(|()| self.undone = failed)
+    }
+
+    /// Calls `work` with the directory of all volumes, on a thread for which a restart waits.
+    async fn change_directories(&self, work: impl FnOnce(&Path) -> io::Result<()> + Send + 'static) -> io::Result<()> {
+        let root = root(&self.context);
+        let hold = supervision::hold_restart();
+        let running = threads::run(move || {
+            let _hold = hold;
+            work(&root)
+        });
+        running.await.map_err(io::Error::other)?
     }
 }
 

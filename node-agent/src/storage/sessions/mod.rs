@@ -3,8 +3,9 @@
 mod backup;
 mod connection;
 mod copy;
-pub(super) mod follow;
+mod follow;
 pub(super) mod incoming;
+mod recovery;
 pub(super) mod registry;
 pub(crate) mod restic;
 mod restore;
@@ -32,6 +33,8 @@ use trierarch_primitives::atomic_file::{self, Durability, Mode};
 use trierarch_tree_copy::Monitor;
 
 use self::connection::Link;
+pub(crate) use self::follow::Transfers;
+pub(crate) use self::recovery::SessionRecovery;
 use self::scratch::Scratch;
 use self::volume_users::users;
 use super::claim::validate_name;
@@ -55,14 +58,6 @@ impl Reporter {
         step.clone_into(&mut progress.step);
         (progress.done_bytes, progress.total_bytes) = (done_bytes, total_bytes);
     }
-}
-
-/// Undoes what the sessions of an earlier agent have left. New sessions wait until it has found all of that.
-pub(crate) async fn recover(context: Arc<StorageContext>, pods: Reflector<Pod>) {
-    Box::pin(backup::recover(&context, &pods)).await;
-    let leftovers = Scratch::existing(&root(&context));
-    context.sessions.open();
-    drop(leftovers);
 }
 
 /// Serves one session of a master.

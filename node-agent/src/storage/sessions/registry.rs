@@ -112,6 +112,10 @@ impl Default for Registry {
 }
 
 impl Registry {
+    pub(super) fn is_open(&self) -> bool {
+        self.0.borrow().is_open
+    }
+
     /// Lets sessions run.
     pub(super) fn open(&self) {
         self.0.send_modify(|state| {

@@ -68,7 +68,7 @@ pub(super) async fn run(
 
 /// Runs the post hooks that a killed agent has left pending. The runtime has already thawed the pods, and the copies are
 /// removed with the other scratch directories.
-pub(crate) async fn recover(context: &Arc<StorageContext>, pods: &Reflector<Pod>) {
+pub(super) fn recover(context: &Arc<StorageContext>, pods: &Reflector<Pod>) {
     for sandbox in context.runtime.list_sandboxes() {
         let uid = sandbox.spec.labels.get(POD_UID);
         let uid = uid.filter(|uid| hooks::pending_file(context, uid).exists());
