@@ -22,6 +22,7 @@
 
 pub mod app_armor;
 mod cgroup;
+mod cgroup_dir;
 mod deprecated;
 pub mod error;
 mod files;

@@ -8,6 +8,7 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use crate::cgroup_dir;
 pub use crate::deprecated::unified::*;
 
 /// The child cgroup that holds the processes moved out of the root.
@@ -49,17 +50,16 @@ pub fn make(top: &Path, path: &str) -> io::Result<PathBuf> {
         if let Err(error) = enable_controllers(&dir, is_container && dir == top) {
             tracing::warn!(cgroup = %dir.display(), %error, "Limits are not enforced: cannot enable controllers for the children of a cgroup");
         }
+        cgroup_dir::create_v2(&dir, part)?;
         dir.push(part);
-        match fs::create_dir(&dir) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            _ => {}
-        }
     }
     Ok(dir)
 }
 
 /// Enables all of a cgroup's controllers for its children. With `can_move`, first moves the cgroup's own processes into
 /// a child.
+///
+/// cgroups-rs would ignore every error and the required order, and write to each ancestor even if it needs no change.
 fn enable_controllers(dir: &Path, can_move: bool) -> io::Result<()> {
     let control = dir.join("cgroup.subtree_control");
     let mut moves = 0;

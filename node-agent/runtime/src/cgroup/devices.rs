@@ -1,6 +1,8 @@
 //! Device access control for a cgroup, as rules (v1) and as a BPF program (v2).
 
-use std::fmt;
+use std::path::PathBuf;
+
+use cgroups_rs::devices::{DevicePermissions, DeviceType, DevicesController};
 
 /// A rule that allows access to devices of one type. A major or minor number of `None` matches any.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -9,20 +11,6 @@ pub(super) struct Rule {
     major: Option<u32>,
     minor: Option<u32>,
     access: String,
-}
-
-impl fmt::Display for Rule {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let number = |number: Option<u32>| number.map_or_else(|| "*".to_owned(), |number| number.to_string());
-        write!(
-            out,
-            "{} {}:{} {}",
-            self.kind,
-            number(self.major),
-            number(self.minor),
-            self.access
-        )
-    }
 }
 
 /// Returns the default rules of every container, including permission to create device nodes, followed by rules for
@@ -47,6 +35,22 @@ pub(super) fn rules(extra_devices: &[(char, u32, u32, String)]) -> Vec<Rule> {
             .map(|(kind, major, minor, access)| rule(*kind, Some(*major), Some(*minor), access)),
     );
     rules
+}
+
+/// Makes the v1 cgroup at `dir` deny all access that no rule allows. An invalid or rejected rule allows nothing.
+pub(super) fn restrict_v1(dir: PathBuf, rules: &[Rule]) {
+    const ANY: i64 = -1;
+    let number = |number: Option<u32>| number.map_or(ANY, i64::from);
+    let controller = DevicesController::new(dir);
+
+    let _ = controller.deny_device(DeviceType::All, ANY, ANY, &DevicePermissions::all());
+    for rule in rules {
+        if let Some(kind) = DeviceType::from_char(Some(rule.kind))
+            && let Ok(access) = DevicePermissions::from_str(&rule.access)
+        {
+            let _ = controller.allow_device(kind, number(rule.major), number(rule.minor), &access);
+        }
+    }
 }
 
 fn instruction(code: u8, dst: u8, src: u8, off: i16, imm: i32) -> u64 {
@@ -111,16 +115,26 @@ mod tests {
 
     use super::*;
 
+    /// Returns what is written to `devices.allow` for a rule.
+    fn written(rule: &Rule) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        restrict_v1(dir.path().to_owned(), std::slice::from_ref(rule));
+
+        let read = |file: &str| std::fs::read_to_string(dir.path().join(file)).unwrap();
+        assert!(read("devices.deny").starts_with("a *:* "));
+        read("devices.allow")
+    }
+
     #[test]
     fn rules_are_formatted_in_v1_syntax() {
         let rules = rules(&[('b', 8, 0, "r".to_owned())]);
-        assert_eq!(rules[0].to_string(), "c *:* m");
-        assert_eq!(rules.last().map(ToString::to_string).as_deref(), Some("b 8:0 r"));
+        assert_eq!(written(&rules[0]), "c *:* m");
+        assert_eq!(rules.last().map(written).as_deref(), Some("b 8:0 r"));
     }
 
     #[test]
     fn the_console_of_the_host_is_not_allowed() {
-        let is_allowed = |wanted: &str| rules(&[]).iter().any(|rule| rule.to_string() == wanted);
+        let is_allowed = |wanted: &str| rules(&[]).iter().any(|rule| written(rule) == wanted);
         assert_eq!((is_allowed("c 5:1 rwm"), is_allowed("c 10:200 rwm")), (false, true));
     }
 

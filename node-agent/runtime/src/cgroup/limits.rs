@@ -1,5 +1,8 @@
 //! Translates resource limits into the values to write to cgroup v1 and v2 files.
 
+use cgroups_rs::MaxValue;
+
+use super::setting::Setting;
 use crate::spec::Resources;
 
 /// One value for one file of one controller.
@@ -7,7 +10,7 @@ use crate::spec::Resources;
 pub(super) struct Write {
     pub(super) controller: &'static str,
     pub(super) file: String,
-    pub(super) value: String,
+    pub(super) value: Setting,
     /// Whether the value is written again later, so that a failure now can be ignored.
     pub(super) is_repeated_later: bool,
 }
@@ -20,11 +23,11 @@ pub(super) enum Level {
     Group,
 }
 
-fn write(controller: &'static str, file: impl Into<String>, value: impl ToString) -> Write {
+fn write(controller: &'static str, file: impl Into<String>, value: Setting) -> Write {
     Write {
         controller,
         file: file.into(),
-        value: value.to_string(),
+        value,
         is_repeated_later: false,
     }
 }
@@ -43,23 +46,33 @@ fn push_cpuset(resources: &Resources, out: &mut Vec<Write>) {
             .cpuset_cpus
             .as_ref()
             .filter(|cpus| !cpus.is_empty())
-            .map(|cpus| write("cpuset", "cpuset.cpus", cpus)),
+            .map(|cpus| write("cpuset", "cpuset.cpus", Setting::Cpus(cpus.clone()))),
     );
     out.extend(
         resources
             .cpuset_mems
             .as_ref()
             .filter(|mems| !mems.is_empty())
-            .map(|mems| write("cpuset", "cpuset.mems", mems)),
+            .map(|mems| write("cpuset", "cpuset.mems", Setting::MemoryNodes(mems.clone()))),
     );
 }
 
 /// Limits reservations as well as use. A program that exceeds the limit then gets an error from `mmap` and can fall
 /// back to ordinary pages, instead of getting SIGBUS when it touches the memory.
+///
+/// cgroups-rs cannot limit reservations, and compiles regular expressions whenever it builds this controller.
 fn push_huge_pages(resources: &Resources, file: &str, out: &mut Vec<Write>) {
     for (size, bytes) in &resources.hugepage_limits {
-        out.push(write("hugetlb", format!("hugetlb.{size}.{file}"), bytes));
-        out.push(write("hugetlb", format!("hugetlb.{size}.rsvd.{file}"), bytes));
+        out.push(write(
+            "hugetlb",
+            format!("hugetlb.{size}.{file}"),
+            Setting::Direct(bytes.to_string()),
+        ));
+        out.push(write(
+            "hugetlb",
+            format!("hugetlb.{size}.rsvd.{file}"),
+            Setting::Direct(bytes.to_string()),
+        ));
     }
 }
 
@@ -69,19 +82,21 @@ pub(super) fn v1(resources: &Resources) -> Vec<Write> {
     out.extend(
         resources
             .cpu_shares
-            .map(|shares| write("cpu", "cpu.shares", shares.clamp(2, 262_144))),
+            .map(|shares| write("cpu", "cpu.shares", Setting::CpuWeight(shares.clamp(2, 262_144)))),
     );
     let mut cfs = Vec::new();
     cfs.extend(
         resources
             .cpu_period_us
-            .map(|period| write("cpu", "cpu.cfs_period_us", period)),
+            .map(|period| write("cpu", "cpu.cfs_period_us", Setting::CpuPeriod(period))),
     );
-    cfs.extend(
-        resources
-            .cpu_quota_us
-            .map(|quota| write("cpu", "cpu.cfs_quota_us", if quota <= 0 { -1 } else { quota })),
-    );
+    cfs.extend(resources.cpu_quota_us.map(|quota| {
+        write(
+            "cpu",
+            "cpu.cfs_quota_us",
+            Setting::CpuQuota(if quota <= 0 { -1 } else { quota }),
+        )
+    }));
     if cfs.len() == 2 {
         push_twice(cfs, &mut out)
     } else {
@@ -94,26 +109,24 @@ pub(super) fn v1(resources: &Resources) -> Vec<Write> {
             (limit, swap) => limit.saturating_add(swap.unwrap_or(0)),
         };
         let limits = vec![
-            write("memory", "memory.limit_in_bytes", limit.max(-1)),
-            write("memory", "memory.memsw.limit_in_bytes", swap),
+            write(
+                "memory",
+                "memory.limit_in_bytes",
+                Setting::Memory(MaxValue::Value(limit.max(-1))),
+            ),
+            write(
+                "memory",
+                "memory.memsw.limit_in_bytes",
+                Setting::Swap(MaxValue::Value(swap)),
+            ),
         ];
         push_twice(limits, &mut out);
     }
     // v1 limits only the sum of memory and swap, which does not keep the kernel from swapping when the node is short.
     if resources.swap_limit_bytes == Some(0) {
-        out.push(write("memory", "memory.swappiness", 0));
+        out.push(write("memory", "memory.swappiness", Setting::Swappiness(0)));
     }
-    out.extend(resources.pids_limit.map(|limit| {
-        write(
-            "pids",
-            "pids.max",
-            if limit <= 0 {
-                "max".to_owned()
-            } else {
-                limit.to_string()
-            },
-        )
-    }));
+    out.extend(resources.pids_limit.map(pids));
     push_cpuset(resources, &mut out);
     push_huge_pages(resources, "limit_in_bytes", &mut out);
     out
@@ -138,8 +151,25 @@ fn group_weight(shares: u64) -> u64 {
     1 + (shares.clamp(2, 262_144) - 2) * 9999 / 262_142
 }
 
-fn limit_or_max(value: i64) -> String {
-    if value < 0 { "max".to_owned() } else { value.to_string() }
+fn limit_or_max(value: i64) -> MaxValue {
+    if value < 0 {
+        MaxValue::Max
+    } else {
+        MaxValue::Value(value)
+    }
+}
+
+fn positive_or_max(value: i64) -> MaxValue {
+    if value == 0 { MaxValue::Max } else { limit_or_max(value) }
+}
+
+/// Converts an amount of memory for cgroups-rs. The kernel treats `i64::MAX` and all larger amounts as `max`.
+fn signed(bytes: u64) -> i64 {
+    i64::try_from(bytes).unwrap_or(i64::MAX)
+}
+
+fn pids(limit: i64) -> Write {
+    write("pids", "pids.max", Setting::Pids(positive_or_max(limit)))
 }
 
 /// Spec: kernel cgroup-v2.
@@ -152,60 +182,41 @@ pub(super) fn v2(resources: &Resources, level: Level) -> Vec<Write> {
     out.extend(
         resources
             .cpu_shares
-            .map(|shares| write("cpu", "cpu.weight", weight(shares))),
+            .map(|shares| write("cpu", "cpu.weight", Setting::CpuWeight(weight(shares)))),
     );
-    match (resources.cpu_quota_us, resources.cpu_period_us) {
-        (Some(quota), period) => {
-            let quota = if quota <= 0 {
-                "max".to_owned()
-            } else {
-                quota.to_string()
-            };
-            out.push(write(
-                "cpu",
-                "cpu.max",
-                format!("{quota} {}", period.unwrap_or(100_000)),
-            ));
-        }
-        (None, Some(period)) => out.push(write("cpu", "cpu.max", format!("max {period}"))),
-        (None, None) => {}
+    if resources.cpu_quota_us.is_some() || resources.cpu_period_us.is_some() {
+        let quota = resources.cpu_quota_us.map_or(MaxValue::Max, positive_or_max);
+        let period = resources.cpu_period_us.unwrap_or(100_000);
+        out.push(write("cpu", "cpu.max", Setting::CpuMax(quota, period)));
     }
     if let Some(limit) = resources.memory_limit_bytes {
         let swap = resources.swap_limit_bytes.unwrap_or(if limit < 0 { -1 } else { 0 });
-        out.push(write("memory", "memory.swap.max", limit_or_max(swap)));
-        out.push(write("memory", "memory.max", limit_or_max(limit)));
+        out.push(write("memory", "memory.swap.max", Setting::Swap(limit_or_max(swap))));
+        out.push(write("memory", "memory.max", Setting::Memory(limit_or_max(limit))));
     }
     out.extend(
         resources
             .memory_min_bytes
-            .map(|bytes| write("memory", "memory.min", bytes)),
+            .map(|bytes| write("memory", "memory.min", Setting::MemoryMin(signed(bytes)))),
     );
     out.extend(
         resources
             .memory_high_bytes
-            .map(|bytes| write("memory", "memory.high", bytes)),
+            .map(|bytes| write("memory", "memory.high", Setting::MemoryHigh(signed(bytes)))),
     );
     if resources.memory_oom_group {
-        out.push(write("memory", "memory.oom.group", 1));
+        // cgroups-rs has no setter for this file.
+        out.push(write("memory", "memory.oom.group", Setting::Direct("1".to_owned())));
     }
-    out.extend(resources.pids_limit.map(|limit| {
-        write(
-            "pids",
-            "pids.max",
-            if limit <= 0 {
-                "max".to_owned()
-            } else {
-                limit.to_string()
-            },
-        )
-    }));
+    out.extend(resources.pids_limit.map(pids));
     push_cpuset(resources, &mut out);
     push_huge_pages(resources, "max", &mut out);
+    // cgroups-rs would hide the errors of arbitrary files.
     out.extend(
         resources
             .unified
             .iter()
-            .map(|(file, value)| write("", file.clone(), value)),
+            .map(|(file, value)| write("", file.clone(), Setting::Direct(value.clone()))),
     );
     out
 }
@@ -241,14 +252,12 @@ mod tests {
             hugepage_limits: vec![("2MB".to_owned(), 0)],
             ..Resources::default()
         };
-        let files =
-            |writes: Vec<Write>| Vec::from_iter(writes.into_iter().map(|write| write.file + "=" + &write.value));
         assert_eq!(
-            files(v1(&resources)),
+            lines(&v1(&resources)),
             ["hugetlb.2MB.limit_in_bytes=0", "hugetlb.2MB.rsvd.limit_in_bytes=0"]
         );
         assert_eq!(
-            files(v2(&resources, Level::Container)),
+            lines(&v2(&resources, Level::Container)),
             ["hugetlb.2MB.max=0", "hugetlb.2MB.rsvd.max=0"]
         );
     }
@@ -288,6 +297,39 @@ mod tests {
     }
 
     #[test]
+    fn the_library_writes_each_value_to_its_file_and_to_no_other() {
+        for limit in [-2, -1, 0, 50_000] {
+            let resources = Resources {
+                cpu_shares: Some(512),
+                cpu_quota_us: Some(limit),
+                cpu_period_us: Some(200_000),
+                memory_limit_bytes: Some(limit),
+                memory_min_bytes: Some(4096),
+                memory_high_bytes: Some(u64::MAX),
+                swap_limit_bytes: Some(limit),
+                memory_oom_group: true,
+                pids_limit: Some(limit),
+                cpuset_cpus: Some("0-1".into()),
+                cpuset_mems: Some("0".into()),
+                hugepage_limits: vec![("2MB".into(), 0)],
+                unified: [("io.weight".into(), "50".into())].into(),
+            };
+            for (is_v2, writes) in [(false, v1(&resources)), (true, v2(&resources, Level::Container))] {
+                for Write { file, value, .. } in writes {
+                    let dir = tempfile::tempdir().unwrap();
+                    let path = dir.path().join(&file);
+                    // The library parses `cpu.max` before it writes it.
+                    std::fs::write(&path, "1 1").unwrap();
+
+                    value.apply(dir.path(), &file, is_v2, &*crate::sys::linux()).unwrap();
+                    assert_eq!(std::fs::read_to_string(path).unwrap(), value.to_string(), "{file}");
+                    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1, "{file}");
+                }
+            }
+        }
+    }
+
+    #[test]
     fn shares_cover_all_weights() {
         assert_eq!(
             (weight(0), weight(2), weight(262_144), weight(u64::MAX)),
@@ -302,7 +344,7 @@ mod tests {
                 cpu_shares: Some(shares),
                 ..Resources::default()
             };
-            v2(&resources, Level::Group).remove(0).value
+            v2(&resources, Level::Group).remove(0).value.to_string()
         });
         assert_eq!(weights, ["1", "2", "30", "39", "391", "10000"]);
     }

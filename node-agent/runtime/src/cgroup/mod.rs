@@ -1,10 +1,13 @@
 //! Manages the cgroups under the runtime's parent cgroup: creation, limits, statistics, killing and removal. Supports
 //! v1, hybrid and v2.
+//!
+//! cgroups-rs creates, limits and removes the cgroups. Each exception has a comment with its reason.
 
 mod details;
 mod devices;
 pub(crate) mod freezer;
 mod limits;
+mod setting;
 mod stats;
 pub(crate) mod timer;
 
@@ -12,11 +15,12 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use cgroups_rs::Controllers;
 use cgroups_rs::hierarchies::{UNIFIED_MOUNTPOINT, V1, is_cgroup2_unified_mode};
-use cgroups_rs::{Cgroup, Controllers};
 use trierarch_primitives::backoff;
 
 use self::freezer::Freezer;
+use self::setting::Setting;
 use self::timer::{CgroupObserver, Timer};
 use crate::error::{Error, Result};
 use crate::probe::CgroupMode;
@@ -24,7 +28,7 @@ use crate::protocol::CgroupJoin;
 use crate::spec::{Device, Resources};
 use crate::status::{Stats, UsageDetails};
 use crate::sys::Sys;
-use crate::unified;
+use crate::{cgroup_dir, unified};
 
 /// The controllers in use, by their v1 names. Processes are killed using the `pids` process list, and join the
 /// [`freezer`] only when they are frozen.
@@ -44,7 +48,6 @@ pub(crate) struct Cgroups {
     /// Each controller with its mount point. On v2 there is a single entry named "".
     mounts: Vec<(&'static str, PathBuf)>,
     parent: String,
-    v1: V1,
     /// The root of the hierarchy that freezes.
     pub(crate) freezer: Option<Freezer>,
     sys: Arc<dyn Sys>,
@@ -93,7 +96,6 @@ impl Cgroups {
             mounts,
             parent,
             freezer: Freezer::beside(&v1),
-            v1,
             sys,
             observer: OnceLock::new(),
         }
@@ -106,7 +108,6 @@ impl Cgroups {
             mode: CgroupMode::V2,
             mounts,
             parent: parent.trim_matches('/').to_owned(),
-            v1: V1::new(),
             freezer: Some(Freezer::v2(mount)),
             sys,
             observer: OnceLock::new(),
@@ -169,22 +170,11 @@ impl Cgroups {
         let full_path = self.full_path(path);
         match self.mode {
             CgroupMode::None => Ok(()),
-            CgroupMode::V1 => {
-                let needed = || self.mounts.iter().filter(|(name, _)| needs_controller(resources, name));
-                // A cpuset accepts no process until it has inherited its parent's CPUs, which `cgroups_rs` sets up. The
-                // other controllers only need a directory.
-                if needs_controller(resources, "cpuset") && self.dir("cpuset", path).is_some() {
-                    Cgroup::new_with_specified_controllers(
-                        Box::new(self.v1.clone()),
-                        &full_path,
-                        Some(vec!["cpuset".to_owned()]),
-                    )
-                    .map_err(|error| cgroup_error(&full_path, error))?;
-                }
-                needed()
-                    .try_for_each(|(_, mount)| std::fs::create_dir_all(mount.join(full_path.trim_start_matches('/'))))
-                    .map_err(|error| cgroup_error(&full_path, error))
-            }
+            CgroupMode::V1 => self
+                .v1_mounts()
+                .filter(|(name, _)| needs_controller(resources, name))
+                .try_for_each(|(name, mount)| cgroup_dir::create_v1(name, mount, &full_path))
+                .map_err(|error| cgroup_error(&full_path, error)),
             CgroupMode::V2 => unified::make(&self.v2_root(), &full_path)
                 .map(drop)
                 .map_err(|error| cgroup_error(&full_path, error)),
@@ -213,20 +203,23 @@ impl Cgroups {
             CgroupMode::V2 => limits::v2(resources, level),
         };
         for write in writes {
-            let Some(file) = self.dir(write.controller, path).map(|dir| dir.join(&write.file)) else {
+            let Some(dir) = self.dir(write.controller, path) else {
                 continue;
             };
+            let file = dir.join(&write.file);
             if !file.exists() {
                 continue;
             }
-            let result = self.sys.write_cgroup(&file, &write.value).or_else(|error| {
+
+            let set = |value: &Setting| value.apply(&dir, &write.file, self.mode == CgroupMode::V2, &*self.sys);
+            let result = set(&write.value).or_else(|error| {
                 // v1 rejects a quota above an ancestor's, whereas v2 applies the lower one. Removing this cgroup's
                 // quota gives the same effect.
                 if !write.is_repeated_later
                     && write.file == "cpu.cfs_quota_us"
                     && limits::ancestor_has_lower_quota(&file, resources)
                 {
-                    return self.sys.write_cgroup(&file, "-1");
+                    return set(&Setting::CpuQuota(-1));
                 }
                 // On v1 the kernel validates quota against period, and memory against memory+swap. Writing each pair
                 // twice makes the order irrelevant.
@@ -235,7 +228,7 @@ impl Cgroups {
             result.map_err(|error| {
                 cgroup_error(
                     &self.full_path(path),
-                    format_args!("writing {:?} to {}: {error}", write.value, write.file),
+                    format_args!("writing {:?} to {}: {error}", write.value.to_string(), write.file),
                 )
             })?;
         }
@@ -275,6 +268,7 @@ impl Cgroups {
         }
         if self.mode == CgroupMode::V2 {
             let Some(dir) = self.dir("", path) else { return };
+            // cgroups-rs has no device filter for v2.
             let program = devices::program(&devices::rules(devices));
             if let Err(error) = self.sys.attach_device_filter(&dir, &program) {
                 tracing::warn!(path, %error, "Device access was not restricted");
@@ -284,10 +278,7 @@ impl Cgroups {
         let (CgroupMode::V1, Some(dir)) = (self.mode, self.dir("devices", path)) else {
             return;
         };
-        let _ = self.sys.write_cgroup(&dir.join("devices.deny"), "a");
-        for rule in devices::rules(devices) {
-            let _ = self.sys.write_cgroup(&dir.join("devices.allow"), &rule.to_string());
-        }
+        devices::restrict_v1(dir, &devices::rules(devices));
     }
 
     /// Returns how a process joins the cgroup.
@@ -397,12 +388,13 @@ fn remove_tree(dir: &Path) -> std::io::Result<()> {
     for child in children(dir) {
         remove_tree(&child)?;
     }
-    match std::fs::remove_dir(dir) {
+    match cgroup_dir::remove(dir) {
         Err(error) if error.kind() != std::io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }
 }
 
+/// Kills without cgroups-rs, which can do so neither on v1 nor on a kernel that lacks `cgroup.kill`.
 fn kill_tree(dir: &Path) {
     if std::fs::write(dir.join("cgroup.kill"), "1").is_ok() {
         return;

@@ -52,7 +52,7 @@ pub trait Sys: Send + Sync {
     fn create_dir(&self, path: &Path) -> Result<()>;
     /// Attaches a BPF device filter to a v2 cgroup, in addition to any existing filters.
     fn attach_device_filter(&self, cgroup: &Path, program: &[u64]) -> Result<()>;
-    /// Writes a file of a cgroup.
+    /// Writes a file of a cgroup. The limits that cgroups-rs sets do not pass through this method.
     fn write_cgroup(&self, path: &Path, value: &str) -> Result<()>;
 }
 

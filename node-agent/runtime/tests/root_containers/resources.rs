@@ -120,6 +120,72 @@ fn a_group_of_pods_has_a_weight() {
     );
 }
 
+/// Checks each file of the cgroup `pods` that exists on this host's cgroup version.
+fn assert_group_files(fixture: &Fixture, expected: &[(&str, &str)]) {
+    let mut checked = 0;
+    for dir in fixture.cgroups() {
+        for (file, value) in expected {
+            if let Ok(text) = std::fs::read_to_string(dir.join("pods").join(file)) {
+                assert_eq!(text.trim(), *value, "{file}");
+                checked += 1;
+            }
+        }
+    }
+    assert!(checked > 0, "the cgroup has none of {expected:?}");
+}
+
+#[test]
+fn limits_are_raised_lowered_and_lifted() {
+    let fixture = Fixture::new();
+    let limit_all_to = |limit: i64| {
+        let resources = Resources {
+            cpu_quota_us: Some(limit),
+            cpu_period_us: Some(1_000_000),
+            memory_limit_bytes: Some(limit << 20),
+            pids_limit: Some(limit),
+            ..Resources::default()
+        };
+        fixture.runtime.set_group_resources("pods", &resources).unwrap();
+    };
+
+    for limit in [2000, 4000, 1000] {
+        limit_all_to(limit);
+
+        let number = limit.to_string();
+        let bytes = (limit << 20).to_string();
+        let cpu_max = format!("{limit} 1000000");
+        assert_group_files(
+            &fixture,
+            &[("cpu.cfs_quota_us", number.as_str()), ("cpu.max", cpu_max.as_str())],
+        );
+        assert_group_files(
+            &fixture,
+            &["memory.limit_in_bytes", "memory.max"].map(|file| (file, bytes.as_str())),
+        );
+        assert_group_files(&fixture, &[("pids.max", number.as_str())]);
+    }
+
+    limit_all_to(-1);
+    assert_group_files(&fixture, &[("cpu.cfs_quota_us", "-1"), ("cpu.max", "max 1000000")]);
+    assert_group_files(
+        &fixture,
+        &["pids.max", "memory.max", "memory.swap.max"].map(|file| (file, "max")),
+    );
+}
+
+#[test]
+fn a_rejected_limit_is_reported_with_its_file_and_the_error_of_the_kernel() {
+    let fixture = Fixture::new();
+    let resources = Resources {
+        pids_limit: Some(999_999_999),
+        ..Resources::default()
+    };
+
+    let error = fixture.runtime.set_group_resources("pods", &resources).unwrap_err();
+    let expected = r#"/pods: writing "999999999" to pids.max: Invalid argument (os error 22)"#;
+    assert!(error.to_string().ends_with(expected), "{error}");
+}
+
 #[test]
 fn the_shim_is_small() {
     let fixture = Fixture::with_pod();
