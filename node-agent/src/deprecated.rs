@@ -22,6 +22,57 @@ pub(crate) mod kubelet_effects {
     pub use crate::kubelet::effects::remove_run as forget;
 }
 
+pub(crate) mod kubelet_resource_watch {
+    use std::sync::Arc;
+
+    use actix::Recipient;
+    use k8s_openapi::api::core::v1::Pod;
+    use trierarch_client::Reflector;
+    use trierarch_supervision::{Child, run_alone};
+
+    use crate::images::collection::ImageCollection;
+    use crate::images::removal::ImageRemoval;
+    use crate::kubelet::address::KubeletAddress;
+    use crate::kubelet::class_shares::ClassShares;
+    use crate::kubelet::context::Context;
+    use crate::kubelet::effects::resource_watch::Eviction;
+    use crate::kubelet::messages::EvictPod;
+
+    /// Monitors resource usage until the future is dropped.
+    #[deprecated = "`run` supervises these components"]
+    pub async fn watch(context: Arc<Context>, pods: Reflector<Pod>, kubelet: Recipient<EvictPod>) {
+        let address = KubeletAddress::<EvictPod>::default();
+        address.bind(kubelet);
+
+        let children = move || {
+            let input = (Arc::clone(&context.node), pods.clone());
+            vec![
+                Child::new::<Eviction>("eviction", (Arc::clone(&context), pods.clone(), address.clone())),
+                Child::new::<ClassShares>("class-shares", input.clone()),
+                Child::new::<ImageRemoval>("image-removal", input.clone()),
+                Child::new::<ImageCollection>("image-collection", input),
+            ]
+        };
+        run_alone(children).await;
+    }
+}
+
+impl crate::kubelet::worker::PodWorker {
+    /// Creates a worker that resumes from `record`, and notifies `parent` when it stops.
+    #[deprecated = "the kubelet starts and supervises its workers"]
+    pub fn new(
+        context: std::sync::Arc<crate::kubelet::context::Context>,
+        pod: std::sync::Arc<k8s_openapi::api::core::v1::Pod>,
+        vanished: bool,
+        record: crate::pod::observed::PodRecord,
+        parent: actix::Recipient<crate::kubelet::messages::WorkerFinished>,
+    ) -> Self {
+        let mut worker = Self::resume(context, pod, vanished, record);
+        worker.parent = Some(parent);
+        worker
+    }
+}
+
 pub(crate) mod kubelet_sweep {
     #[deprecated = "renamed to `unrecorded_runs`"]
     pub use crate::kubelet::effects::sweep::unrecorded_runs as strays;

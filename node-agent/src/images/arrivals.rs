@@ -1,6 +1,6 @@
 //! Notices when an image that pods wait for appears on this node or in the masters' registry.
 //!
-//! One task checks all awaited names. It exists only while a pod waits, and never contacts another registry.
+//! One component checks all awaited names. It has a timer only while a pod waits, and never contacts another registry.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use trierarch_api::image_lookup;
 use trierarch_client::Client;
 use trierarch_images::{Digest, Reference, Store};
+use trierarch_supervision::{self as supervision, Component, StartError};
 
 use crate::task;
 
@@ -27,11 +28,47 @@ pub(crate) struct Seen {
 }
 
 /// The images that the node's pods wait for.
-pub(super) struct Arrivals {
+pub(crate) struct Arrivals {
     store: Store,
     client: Client,
-    /// The checking task runs for as long as this is not empty. Only that task removes entries.
+    /// The checks continue for as long as this is not empty. Only they remove entries.
     awaited: Mutex<BTreeMap<Reference, watch::Sender<Seen>>>,
+    /// Notified when `awaited` gets its first entry.
+    first_awaited: watch::Sender<()>,
+}
+
+/// Checks for the awaited images.
+pub(crate) struct ImageArrivals {
+    arrivals: Arc<Arrivals>,
+}
+
+pub(crate) enum Message {
+    /// A pod may have begun to wait while no check was scheduled.
+    Awaited,
+    /// The [`CHECK_INTERVAL`] has passed.
+    Check,
+}
+
+impl Component for ImageArrivals {
+    type Input = Arc<Arrivals>;
+    type Message = Message;
+
+    async fn start(arrivals: Arc<Arrivals>, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        actor.on_change(arrivals.first_awaited.subscribe(), || Message::Awaited);
+        actor.notify(Message::Awaited);
+        Ok(Self { arrivals })
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        if matches!(message, Message::Check) {
+            self.arrivals.check().await;
+        }
+
+        if self.arrivals.count() > 0 {
+            actor.after(CHECK_INTERVAL, Message::Check);
+        }
+        actor.succeeded();
+    }
 }
 
 impl Arrivals {
@@ -40,19 +77,20 @@ impl Arrivals {
             store,
             client,
             awaited: Mutex::default(),
+            first_awaited: watch::Sender::default(),
         })
     }
 
     /// Returns a receiver that changes whenever the name gets a new digest. A digest that the name already has also
     /// counts, because it may have arrived just after the caller's pull failed.
-    pub(super) fn subscribe(self: &Arc<Self>, name: &Reference) -> watch::Receiver<Seen> {
+    pub(super) fn subscribe(&self, name: &Reference) -> watch::Receiver<Seen> {
         // A pull ignores the tag of a name that also has a digest.
         let name = name
             .digest()
             .map_or_else(|| name.clone(), |digest| name.with_digest(digest.clone()));
         let mut awaited = self.awaited.lock();
         if awaited.is_empty() {
-            task::spawn(Arc::clone(self).check_periodically());
+            self.first_awaited.send_replace(());
         }
         let mut receiver = awaited.entry(name).or_default().subscribe();
         if *receiver.borrow() != Seen::default() {
@@ -65,17 +103,14 @@ impl Arrivals {
         self.awaited.lock().len()
     }
 
-    async fn check_periodically(self: Arc<Self>) {
-        loop {
-            tokio::time::sleep(CHECK_INTERVAL).await;
-            let names = self.still_awaited();
-            if names.is_empty() {
-                return;
-            }
-            self.publish(&names, self.find_on_node(names.clone()).await, |seen| &mut seen.on_node);
-            for batch in names.chunks(image_lookup::NAMES_MAX) {
-                self.publish(batch, self.find_in_cluster(batch).await, |seen| &mut seen.in_cluster);
-            }
+    async fn check(&self) {
+        let names = self.still_awaited();
+        if names.is_empty() {
+            return;
+        }
+        self.publish(&names, self.find_on_node(names.clone()).await, |seen| &mut seen.on_node);
+        for batch in names.chunks(image_lookup::NAMES_MAX) {
+            self.publish(batch, self.find_in_cluster(batch).await, |seen| &mut seen.in_cluster);
         }
     }
 
@@ -118,11 +153,12 @@ mod tests {
     use http_body_util::BodyExt as _;
     use serde_json::Value;
     use tokio::sync::{mpsc, oneshot};
+    use trierarch_supervision::{Child, Components};
 
     use super::*;
     use crate::kubelet::tests::fake_api;
 
-    #[tokio::test]
+    #[actix::test]
     async fn a_digest_from_the_masters_wakes_each_pod_once_and_checks_end_with_the_last_pod() {
         let (sender, mut lookups) = mpsc::unbounded_channel();
         let client = fake_api(move |request| {
@@ -135,6 +171,10 @@ mod tests {
         });
         let dir = tempfile::tempdir().unwrap();
         let arrivals = Arrivals::new(Store::open(dir.path().join("images")).unwrap(), client.await);
+        let child = Child::new::<ImageArrivals>("image-arrivals", Arc::clone(&arrivals));
+        let tree = Components::default().start(vec![child]);
+        tree.started().await;
+
         let name = Reference::parse("shop:1").unwrap();
         let mut pods = [arrivals.subscribe(&name), arrivals.subscribe(&name)];
         let (found, unusable) = (json!([Digest::of(b"shop")]), json!({"errors": []}));
@@ -154,12 +194,12 @@ mod tests {
             "a late pod tries once more"
         );
         drop((pods, lookup));
-        let task_ended = async {
-            while Arc::strong_count(&arrivals) > 1 {
+        let checks_ended = async {
+            while arrivals.count() > 0 {
                 tokio::time::sleep(CHECK_INTERVAL / 20).await;
             }
         };
-        tokio::time::timeout(CHECK_INTERVAL * 60, task_ended).await.unwrap();
-        assert!(arrivals.count() == 0 && lookups.is_empty());
+        tokio::time::timeout(CHECK_INTERVAL * 60, checks_ended).await.unwrap();
+        assert!(lookups.is_empty());
     }
 }

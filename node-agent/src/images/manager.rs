@@ -66,10 +66,18 @@ impl ImageManager {
         }
     }
 
-    /// Adds the node's `registries.yaml`, and starts to load its import folder.
+    /// Adds the node's `registries.yaml` and its import folder. Pods then wait until `ImageImport` has loaded that.
     pub(crate) fn with_sources(mut self, config: &AgentConfig) -> Self {
-        self.sources = Some(Sources::start(config, self.store.clone(), self.events.clone()));
+        self.sources = Some(Sources::new(config, self.store.clone(), self.events.clone()));
         self
+    }
+
+    pub(crate) fn sources(&self) -> Option<Sources> {
+        self.sources.clone()
+    }
+
+    pub(crate) fn arrivals(&self) -> Arc<Arrivals> {
+        Arc::clone(&self.arrivals)
     }
 
     pub fn store(&self) -> &Store {

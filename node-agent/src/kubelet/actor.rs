@@ -10,19 +10,22 @@ use actix::{
     Actor, ActorFutureExt as _, Addr, AsyncContext, Context as ActorContext, Handler, SpawnHandle, WrapFuture as _,
 };
 use k8s_openapi::api::core::v1::Pod;
-use parking_lot::Mutex;
+use tokio_util::sync::CancellationToken;
 use trierarch_client::Reflector;
 use trierarch_client::freshness::Report;
+use trierarch_supervision::{Reporter, Scope};
 
 use super::context::Context;
 use super::decide::admission::{self, NodeAllocation};
 use super::effects::leftovers::{self, Leftover};
+use super::handover::{Handover, KnownPods, Worker};
 use super::messages::{EvictPod, PodsChanged, SandboxChanged, WorkerEvent, WorkerFinished};
+use super::pod_task;
 use super::worker::{PodWorker, Removal};
 use crate::live;
 use crate::pod::observed::{PodFailure, PodRecord};
 use crate::pod::origin::is_static;
-use crate::task;
+use crate::task::Task;
 
 /// The mailbox capacity. There is one message per burst of changes and one per container exit. A full mailbox only
 /// causes a delay, because the next sync checks all pods.
@@ -32,7 +35,7 @@ const RESEND_DELAY: Duration = Duration::from_millis(100);
 /// The interval at which a pod that waits for its predecessor is checked, and the time after which it gets an Event.
 const PREDECESSOR_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay before a worker that has panicked is started again.
-const RESTART_DELAY: Duration = Duration::from_secs(30);
+const RESTART_DELAY: Duration = Duration::from_secs(if cfg!(test) { 0 } else { 30 });
 
 pub struct Kubelet {
     context: Arc<Context>,
@@ -46,19 +49,10 @@ pub struct Kubelet {
     // The pods that wait for an earlier pod of the same name, by uid, and whether an Event has said so.
     waiting: HashMap<String, bool>,
     resend: Option<SpawnHandle>,
-}
-
-struct Worker {
-    address: Addr<PodWorker>,
-    // The resource version that was last sent to the worker.
-    version: Option<String>,
-    vanished: bool,
-    // The node rejected the pod at admission.
-    rejected: bool,
-    is_static: bool,
-    namespace: Option<String>,
-    name: Option<String>,
-    removal: Arc<Mutex<Removal>>,
+    handover: Handover,
+    reporter: Reporter,
+    // Sends `PodsChanged`.
+    pod_watch: Option<Task>,
 }
 
 impl Kubelet {
@@ -74,6 +68,48 @@ impl Kubelet {
             finished: HashSet::new(),
             waiting: HashMap::new(),
             resend: None,
+            handover: Handover::default(),
+            reporter: Reporter::default(),
+            pod_watch: None,
+        }
+    }
+
+    /// Returns the function with which a supervisor creates each run of the kubelet.
+    pub(crate) fn factory(
+        context: Arc<Context>,
+        pods: Reflector<Pod>,
+        handover: Handover,
+    ) -> impl FnMut(Scope, &mut ActorContext<Self>) -> Self {
+        move |scope, ctx| {
+            handover.sandboxes.bind(ctx.address().recipient());
+            handover.evictions.bind(ctx.address().recipient());
+
+            let mut kubelet = Self::new(Arc::clone(&context), pods.clone());
+            kubelet.reporter = Reporter::clone(&scope);
+            kubelet.handover = handover.clone();
+            kubelet.take_over(ctx);
+            kubelet
+        }
+    }
+
+    /// Continues with the workers of the previous run.
+    fn take_over(&mut self, ctx: &mut ActorContext<Self>) {
+        let known = std::mem::take(&mut *self.handover.known.lock());
+        self.workers = known.workers;
+        self.finished = known.finished;
+        self.waiting = known.waiting;
+        self.leftovers.retain(|uid, _| !self.workers.contains_key(uid));
+
+        for (uid, worker) in &self.workers {
+            self.follow_worker(uid.clone(), worker.ended.clone(), ctx);
+            // Exits were not passed on while no kubelet ran.
+            notify_runtime_changed(worker);
+        }
+
+        for pod in self.pods.objects().values() {
+            if let Some(uid) = pod.metadata.uid.as_ref().filter(|uid| self.waiting.contains_key(*uid)) {
+                Self::check_later(uid.clone(), Arc::clone(pod), ctx);
+            }
         }
     }
 
@@ -179,6 +215,7 @@ impl Kubelet {
             }));
         }
         self.publish_count();
+        self.reporter.succeeded();
     }
 
     /// Makes all workers refresh their volumes whenever a rotation has outdated some pod's token.
@@ -230,20 +267,45 @@ impl Kubelet {
         });
     }
 
-    /// Reports that a worker has panicked, and later resumes from the pod's saved record, as a new agent would.
-    fn restart_worker_later(&self, uid: String, ctx: &mut ActorContext<Self>) {
-        tracing::error!(uid, "A pod's worker panicked and will be restarted");
-        let pods = self.pods.objects();
-        if let Some(pod) = pods.values().find(|pod| pod.metadata.uid.as_ref() == Some(&uid)) {
-            let message = "The agent encountered an internal error with this pod and will try again: see its log";
-            self.context.events.pod(pod, None, true, "FailedSync", message);
-        }
-        ctx.run_later(RESTART_DELAY, move |act, ctx| {
-            act.workers.remove(&uid);
-            act.leftovers
-                .extend(leftovers::read(&act.context.config.data_dir).remove_entry(&uid));
-            act.sync(ctx);
+    /// Runs a worker as a task of this thread, which outlives the kubelet. `ended` is cancelled when the pod may get
+    /// another worker.
+    fn spawn_worker(&self, uid: String, worker: PodWorker, ended: CancellationToken) -> Addr<PodWorker> {
+        let context = Arc::clone(&self.context);
+        let pods = self.pods.clone();
+        let reporter = self.reporter.clone();
+        let removal = Arc::clone(&worker.removal);
+        let effects = worker.effects.clone();
+
+        let running = Box::pin(ActorContext::<PodWorker>::new().into_future(worker));
+        let address = running.address();
+        actix::spawn(async move {
+            let _ended = ended.drop_guard();
+            pod_task::run_worker(running).await;
+            if *removal.lock() == Removal::Finished {
+                return;
+            }
+
+            report_panic(&context, &pods, &uid);
+            reporter.note_error(&format!("the worker of the pod with the UID {uid} panicked"));
+            tokio::time::sleep(RESTART_DELAY).await;
+
+            effects.close();
+            effects.wait().await;
         });
+        address
+    }
+
+    fn follow_worker(&self, uid: String, ended: CancellationToken, ctx: &mut ActorContext<Self>) {
+        let ended = ended.cancelled_owned().into_actor(self);
+        ctx.spawn(ended.map(move |(), act, ctx| act.handle(WorkerFinished { uid }, ctx)));
+    }
+
+    /// Resumes from the saved record of a pod whose worker has panicked, as a new agent would.
+    fn replace_worker(&mut self, uid: &str, ctx: &mut ActorContext<Self>) {
+        self.workers.remove(uid);
+        self.leftovers
+            .extend(leftovers::read(&self.context.config.data_dir).remove_entry(uid));
+        self.sync(ctx);
     }
 
     fn publish_count(&self) {
@@ -291,15 +353,11 @@ impl Kubelet {
         self.leftovers.remove(&uid);
         let version = pod.metadata.resource_version.clone();
         let refused = record.failure.as_ref().is_some_and(|failure| failure.rejected);
-        let worker = PodWorker::new(
-            Arc::clone(&self.context),
-            Arc::clone(&pod),
-            vanished,
-            record,
-            ctx.address().recipient(),
-        );
+        let worker = PodWorker::resume(Arc::clone(&self.context), Arc::clone(&pod), vanished, record);
         let removal = Arc::clone(&worker.removal);
-        let address = worker.start();
+        let ended = CancellationToken::new();
+        self.follow_worker(uid.clone(), ended.clone(), ctx);
+        let address = self.spawn_worker(uid.clone(), worker, ended.clone());
         self.workers.insert(
             uid,
             Worker {
@@ -311,8 +369,26 @@ impl Kubelet {
                 namespace: pod.metadata.namespace.clone(),
                 name: pod.metadata.name.clone(),
                 removal,
+                ended,
             },
         );
+    }
+}
+
+fn notify_runtime_changed(worker: &Worker) {
+    if let Err(SendError::Full(event)) = worker.address.try_send(WorkerEvent::RuntimeChanged) {
+        // The runtime reports an exit only once.
+        tokio::spawn(worker.address.send(event));
+    }
+}
+
+fn report_panic(context: &Context, pods: &Reflector<Pod>, uid: &str) {
+    tracing::error!(uid, "A pod's worker panicked and will be restarted");
+
+    let pods = pods.objects();
+    if let Some(pod) = pods.values().find(|pod| pod.metadata.uid.as_deref() == Some(uid)) {
+        let message = "The agent encountered an internal error with this pod and will try again: see its log";
+        context.events.pod(pod, None, true, "FailedSync", message);
     }
 }
 
@@ -349,13 +425,24 @@ impl Actor for Kubelet {
             self.refresh_outdated_tokens(credentials.outdated_tokens.subscribe(), ctx);
         }
         let address = ctx.address();
-        task::spawn(async move {
+        self.pod_watch = Some(Task::spawn(async move {
             while changes.changed().await.is_ok() {
                 if address.send(PodsChanged).await.is_err() {
                     return;
                 }
             }
-        });
+        }));
+    }
+}
+
+impl Drop for Kubelet {
+    fn drop(&mut self) {
+        drop(self.pod_watch.take());
+        *self.handover.known.lock() = KnownPods {
+            workers: std::mem::take(&mut self.workers),
+            finished: std::mem::take(&mut self.finished),
+            waiting: std::mem::take(&mut self.waiting),
+        };
     }
 }
 
@@ -372,11 +459,8 @@ impl Handler<SandboxChanged> for Kubelet {
 
     fn handle(&mut self, change: SandboxChanged, _: &mut Self::Context) {
         let uid = change.sandbox_id.split('.').next().unwrap_or_default();
-        if let Some(worker) = self.workers.get(uid)
-            && let Err(SendError::Full(event)) = worker.address.try_send(WorkerEvent::RuntimeChanged)
-        {
-            // The runtime reports an exit only once.
-            tokio::spawn(worker.address.send(event));
+        if let Some(worker) = self.workers.get(uid) {
+            notify_runtime_changed(worker);
         }
     }
 }
@@ -397,7 +481,7 @@ impl Handler<WorkerFinished> for Kubelet {
     fn handle(&mut self, finished: WorkerFinished, ctx: &mut Self::Context) {
         let is_unfinished = |worker: &Worker| *worker.removal.lock() != Removal::Finished;
         if self.workers.get(&finished.uid).is_some_and(is_unfinished) {
-            return self.restart_worker_later(finished.uid, ctx);
+            return self.replace_worker(&finished.uid, ctx);
         }
         let had_vanished = self.workers.remove(&finished.uid).is_some_and(|worker| worker.vanished);
         let pods = self.pods.objects();

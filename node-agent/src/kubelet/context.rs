@@ -41,6 +41,7 @@ pub struct Context {
     pub(super) confines_by_default: tokio::sync::watch::Sender<Option<bool>>,
     pub(super) projections: Arc<super::certificates::NodeProjections>,
     pub(super) static_pods: super::static_pods::StaticPods,
+    pub(crate) exits: super::exits::Exits,
 }
 
 impl Context {
@@ -58,6 +59,7 @@ impl Context {
             confines_by_default: tokio::sync::watch::Sender::new(Some(false)),
             projections: Arc::default(),
             static_pods: Default::default(),
+            exits: Default::default(),
         }
     }
 

@@ -12,16 +12,20 @@ use http_body_util::{BodyExt as _, Full};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
+use trierarch_client::reflector::Publisher;
 use trierarch_client::{Client, Reflector};
 use trierarch_runtime::{Runtime, RuntimeConfig};
+use trierarch_supervision::{Child, Components, Tree};
 
 use super::actor::Kubelet;
 use super::context::Context;
+use super::handover::Handover;
 use super::messages::WorkerEvent;
 use super::worker::PodWorker;
 use crate::AgentConfig;
 use crate::context::NodeContext;
 use crate::events::Recorder;
+use crate::images::collection::ImageCollection;
 use crate::images::manager::ImageManager;
 use crate::images::pull_token::PullToken;
 use crate::pod::observed::{PodFailure, PodRecord};
@@ -139,6 +143,7 @@ pub(crate) fn context(config: AgentConfig) -> Arc<Context> {
             is_sealed: Default::default(),
             pings: Default::default(),
             problems: Default::default(),
+            components: Default::default(),
             config,
         },
         2,
@@ -172,16 +177,12 @@ impl Node {
     /// Starts the worker of [`pod`], and returns when its token is written. A file in the place of the log directory
     /// keeps the pod pending.
     async fn worker(&self) -> Addr<PodWorker> {
-        let parent = Kubelet::new(Arc::clone(&self.context), self.pods.clone())
-            .start()
-            .recipient();
         std::fs::write(self.dir.path().join("logs"), "").unwrap();
-        let worker = PodWorker::new(
+        let worker = PodWorker::resume(
             Arc::clone(&self.context),
             pod(1, &Value::Null),
             false,
             PodRecord::default(),
-            parent,
         )
         .start();
         wait_until(|| self.dir.path().join("memory/u/v/token").exists()).await;
@@ -232,8 +233,8 @@ fn a_worker_stops_with_its_pod_and_leaves_nothing() {
         worker.send(WorkerEvent::PodVanished).await.unwrap();
         wait_until(|| !worker.connected()).await;
         assert!(!node.dir.path().join("memory/u").exists() && !node.dir.path().join("pods/u").exists());
-        // The test holds one reference and the kubelet two; every task or effect of the worker would hold another.
-        wait_until(|| Arc::strong_count(&node.context) == 3).await;
+        // The test holds one reference; every task or effect of the worker would hold another.
+        wait_until(|| Arc::strong_count(&node.context) == 1).await;
     });
 }
 
@@ -304,11 +305,7 @@ fn a_pod_waits_until_the_earlier_pod_of_its_name_has_stopped() {
     actix::System::new().block_on(async {
         let node = Node::start().await;
         std::fs::write(node.dir.path().join("logs"), "").unwrap();
-        let mut publisher = None;
-        let pods = Reflector::derive(Default::default(), |new| {
-            publisher = Some(new);
-            Box::pin(async {})
-        });
+        let (pods, publisher) = Reflector::<Pod>::detached(Default::default());
         let with_uid = |uid: &str| {
             let mut pod = Arc::unwrap_or_clone(pod(1, &Value::Null));
             pod.metadata.uid = Some(uid.to_owned());
@@ -316,7 +313,7 @@ fn a_pod_waits_until_the_earlier_pod_of_its_name_has_stopped() {
         };
         let publish = |uid: &str| {
             let objects = [(("n".to_owned(), "p".to_owned()), Arc::new(with_uid(uid)))];
-            publisher.as_ref().unwrap().publish(objects.into(), true);
+            publisher.publish(objects.into(), true);
         };
         // This node has no capacity, so it rejects every pod that it has no record of.
         let dir = node.dir.path();
@@ -397,4 +394,100 @@ fn a_pod_that_a_restarted_agent_cannot_decode_is_not_taken_for_deleted() {
         wait_until(|| !dir.path().join("pods/b").exists()).await;
         assert!(dir.path().join("logs/n_kept_a").exists());
     });
+}
+
+#[actix::test]
+async fn a_starting_agent_collects_nothing() {
+    let node = Node::start().await;
+    let components = Components::default();
+    let input = (Arc::clone(&node.context.node), node.pods.clone());
+    let tree = components.start(vec![Child::new::<ImageCollection>("image-collection", input)]);
+    tree.started().await;
+
+    let has_collected = wait_until(|| components.list()[0].last_success.is_some());
+    assert!(
+        tokio::time::timeout(Duration::from_millis(100), has_collected)
+            .await
+            .is_err()
+    );
+}
+
+/// A supervised kubelet with [`pod`], which it rejects for lack of capacity.
+struct Supervised {
+    node: Node,
+    publisher: Publisher<Pod>,
+    handover: Handover,
+    components: Components,
+    _tree: Tree,
+}
+
+impl Supervised {
+    async fn start() -> Self {
+        let node = Node::start().await;
+        let objects = [(("n".to_owned(), "p".to_owned()), pod(1, &Value::Null))];
+        let (pods, publisher) = Reflector::<Pod>::detached(objects.into());
+
+        let handover = Handover::default();
+        let components = Components::default();
+        let factory = Kubelet::factory(Arc::clone(&node.context), pods, handover.clone());
+        let _tree = components.start(vec![Child::actor("kubelet", factory)]);
+        wait_until(|| node.context.pod_dir("u").exists()).await;
+        Self {
+            node,
+            publisher,
+            handover,
+            components,
+            _tree,
+        }
+    }
+
+    /// Crashes the kubelet once it runs, and returns the worker that it leaves.
+    async fn crash(&self) -> Addr<PodWorker> {
+        wait_until(|| self.handover.known.lock().workers.is_empty()).await;
+
+        let mut crashes = self.components.crashes();
+        assert!(self.components.crash("kubelet"));
+        crashes.changed().await.unwrap();
+        self.handover.known.lock().workers["u"].address.clone()
+    }
+}
+
+/// Makes a worker panic while it has an effect, which ends when the sender is dropped.
+#[derive(actix::Message)]
+#[rtype(result = "()")]
+struct PanicDuring(oneshot::Receiver<()>);
+
+impl actix::Handler<PanicDuring> for PodWorker {
+    type Result = ();
+
+    fn handle(&mut self, effect: PanicDuring, _: &mut Self::Context) {
+        actix::spawn(self.effects.track_future(effect.0));
+        panic!("a bug in a worker");
+    }
+}
+
+#[actix::test]
+async fn a_pod_keeps_its_worker_when_the_kubelet_crashes() {
+    let kubelet = Supervised::start().await;
+    let worker = kubelet.crash().await;
+    assert!(kubelet.crash().await == worker && worker.connected());
+
+    // The pod is deleted while no kubelet runs.
+    kubelet.publisher.publish(Default::default(), true);
+    wait_until(|| !worker.connected()).await;
+    assert!(!kubelet.node.context.pod_dir("u").exists());
+}
+
+#[actix::test]
+async fn a_worker_that_panics_is_replaced_after_its_effects_have_ended() {
+    let kubelet = Supervised::start().await;
+    let worker = kubelet.crash().await;
+    let (end_effect, effect) = oneshot::channel();
+    worker.send(PanicDuring(effect)).await.unwrap_err();
+    assert!(kubelet.crash().await == worker && !worker.connected());
+
+    drop(end_effect);
+    kubelet.publisher.publish(Default::default(), true);
+    wait_until(|| !kubelet.node.context.pod_dir("u").exists()).await;
+    assert_eq!(kubelet.components.list()[0].restarts, 2);
 }

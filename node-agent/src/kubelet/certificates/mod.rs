@@ -27,6 +27,7 @@ use trierarch_client::{Client, Reflector};
 use self::anchors::Anchors;
 use self::renewal::{Credential, Renewal};
 use crate::context::NodeContext;
+use crate::kubelet::pod_task;
 use crate::task::Task;
 
 const API: &str = "/apis/certificates.k8s.io/v1";
@@ -94,7 +95,7 @@ impl NodeProjections {
                 pod_turn: Arc::clone(&pod_turn),
                 credentials: credentials.clone(),
             };
-            Some(Task::spawn(renewal.run()))
+            Some(pod_task::spawn(renewal.run()))
         };
         let renewals = if has_too_many_certificates(pod) {
             Vec::new()

@@ -12,6 +12,7 @@ use trierarch_primitives::atomic_file::{self, Durability, Mode};
 use trierarch_primitives::stored;
 use trierarch_runtime::SandboxSpec;
 use trierarch_runtime::app_armor::{self, DEFAULT_PROFILE};
+use trierarch_supervision::{self as supervision, Component, StartError};
 
 use super::EffectError;
 use crate::kubelet::context::Context;
@@ -36,29 +37,94 @@ struct Metadata {
     labels: Option<BTreeMap<String, String>>,
 }
 
-/// Reads the stored default, and returns a future that keeps it up to date. A host without AppArmor watches nothing.
-pub(crate) fn follow_default(context: Arc<Context>) -> impl Future<Output = ()> {
-    let file = context.config.data_dir.join(DEFAULT_FILE);
-    if app_armor::is_enabled() {
-        match load(&file) {
-            Ok(confines) => {
-                context.confines_by_default.send_replace(confines);
-            }
-            // New pods then wait for the masters' value, as on a new node.
-            Err(error) => tracing::warn!(%error, "Could not read the cluster's default AppArmor profile"),
-        }
+/// Reads the stored default. This must precede the start of the first pod.
+pub(crate) fn load_default(context: &Context) {
+    if !app_armor::is_enabled() {
+        return;
     }
-    async move {
-        if !app_armor::is_enabled() {
-            return;
+
+    match load(&context.config.data_dir.join(DEFAULT_FILE)) {
+        Ok(confines) => {
+            context.confines_by_default.send_replace(confines);
         }
-        tokio::join!(watch_default(&context, &file), report_missing_parser(&context));
+        // New pods then wait for the masters' value, as on a new node.
+        Err(error) => tracing::warn!(%error, "Could not read the cluster's default AppArmor profile"),
     }
 }
 
-async fn watch_default(context: &Context, file: &std::path::Path) {
+/// Keeps the node's copy of the cluster's default up to date.
+pub(crate) struct AppArmorDefault {
+    context: Arc<Context>,
+    /// A host without AppArmor watches nothing.
+    namespaces: Option<Reflector<NamespaceOutline>>,
+}
+
+pub(crate) enum Message {
+    /// The label that holds the default may have changed.
+    NamespacesChanged,
+    /// The default has changed, or `apparmor_parser` may have been installed or removed.
+    CheckParser,
+}
+
+impl Component for AppArmorDefault {
+    type Input = Arc<Context>;
+    type Message = Message;
+
+    async fn start(context: Arc<Context>, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        let namespaces = app_armor::is_enabled().then(|| watch_namespaces(&context));
+        if let Some(namespaces) = &namespaces {
+            actor.on_change(namespaces.changes(), || Message::NamespacesChanged);
+            actor.on_change(context.confines_by_default.subscribe(), || Message::CheckParser);
+            actor.notify(Message::NamespacesChanged);
+            actor.notify(Message::CheckParser);
+        }
+        Ok(Self { context, namespaces })
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        match message {
+            Message::NamespacesChanged => self.adopt_default().await,
+            Message::CheckParser => self.report_missing_parser(actor),
+        }
+        actor.succeeded();
+    }
+}
+
+impl AppArmorDefault {
+    async fn adopt_default(&self) {
+        let Some(namespace) = self.namespaces.as_ref().and_then(|all| all.get("", NAMESPACE)) else {
+            return;
+        };
+
+        let label = namespace
+            .metadata
+            .labels
+            .as_ref()
+            .and_then(|all| all.get(DEFAULT_LABEL));
+        let confines = label.is_some_and(|value| value == RUNTIME_DEFAULT);
+        if self.context.confines_by_default.send_replace(Some(confines)) != Some(confines) {
+            let file = self.context.config.data_dir.join(DEFAULT_FILE);
+            let _failure_is_logged = super::blocking(move || store(&file, confines)).await;
+        }
+    }
+
+    /// Reports a problem of the node for as long as the cluster's default cannot be applied.
+    fn report_missing_parser(&self, actor: &supervision::Context<Message>) {
+        let is_missing = *self.context.confines_by_default.borrow() == Some(true) && !app_armor::has_parser();
+        let detail = "apparmor_parser is missing; install the package apparmor, and then recreate the node's pods";
+        self.context
+            .problems
+            .set(Problem::AppArmorParserMissing, is_missing.then(|| detail.to_owned()));
+
+        if is_missing {
+            actor.after(PARSER_CHECK_INTERVAL, Message::CheckParser);
+        }
+    }
+}
+
+fn watch_namespaces(context: &Context) -> Reflector<NamespaceOutline> {
     // A node may watch only the outlines of all namespaces.
-    let namespaces = Reflector::start_trimmed(
+    Reflector::start_trimmed(
         context.client().clone(),
         "/api/v1/namespaces?outline=true",
         Box::new(|namespace: &mut NamespaceOutline| {
@@ -67,42 +133,7 @@ async fn watch_default(context: &Context, file: &std::path::Path) {
                 .labels
                 .take_if(|all| !all.contains_key(DEFAULT_LABEL));
         }),
-    );
-    let mut changes = namespaces.changes();
-    namespaces.ready().await;
-    loop {
-        if let Some(namespace) = namespaces.get("", NAMESPACE) {
-            let label = namespace
-                .metadata
-                .labels
-                .as_ref()
-                .and_then(|all| all.get(DEFAULT_LABEL));
-            let confines = label.is_some_and(|value| value == RUNTIME_DEFAULT);
-            if context.confines_by_default.send_replace(Some(confines)) != Some(confines) {
-                let file = file.to_owned();
-                let _failure_is_logged = super::blocking(move || store(&file, confines)).await;
-            }
-        }
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Reports a problem of the node for as long as the cluster's default cannot be applied.
-async fn report_missing_parser(context: &Context) {
-    let mut setting = context.confines_by_default.subscribe();
-    loop {
-        let is_missing = *setting.borrow_and_update() == Some(true) && !app_armor::has_parser();
-        let detail = "apparmor_parser is missing; install the package apparmor, and then recreate the node's pods";
-        context
-            .problems
-            .set(Problem::AppArmorParserMissing, is_missing.then(|| detail.to_owned()));
-        tokio::select! {
-            _ = setting.changed() => {}
-            () = tokio::time::sleep(PARSER_CHECK_INTERVAL), if is_missing => {}
-        }
-    }
+    )
 }
 
 /// Returns whether the stored default confines containers.

@@ -11,6 +11,7 @@ use super::{cold_start, handler};
 use crate::kubelet::context::Context;
 use crate::kubelet::decide::probe::{Outcome, ProbeKind, Series};
 use crate::kubelet::messages::WorkerEvent;
+use crate::kubelet::pod_task;
 use crate::kubelet::worker::PodWorker;
 use crate::network::scale_to_zero::TargetPort;
 use crate::pod::containers::container_id;
@@ -57,7 +58,7 @@ pub fn start(target: &Target, started: bool) -> Vec<(ProbeKind, Task)> {
         .filter_map(|kind| {
             Some((
                 *kind,
-                Task::spawn(probe_periodically(target.clone(), *kind, probes(*kind)?)),
+                pod_task::spawn(probe_periodically(target.clone(), *kind, probes(*kind)?)),
             ))
         })
         .collect()
@@ -85,7 +86,7 @@ pub(crate) fn await_listening(target: &Target) -> Option<(ProbeKind, Task)> {
     }
     let ports = Some(awaited_ports(target)).filter(|ports| !ports.is_empty())?;
     let (target, kind) = (target.clone(), ProbeKind::Readiness);
-    let task = Task::spawn(async move {
+    let task = pod_task::spawn(async move {
         let pid = target
             .context
             .runtime

@@ -1,19 +1,20 @@
 //! Monitors the pods' resource usage and tells the kubelet to evict the pods that [`crate::kubelet::decide::eviction`]
-//! selects. Also keeps the CPU shares of the QoS classes up to date.
+//! selects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix::Recipient;
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::Instant;
 use trierarch_client::Reflector;
-use trierarch_runtime::spec::Resources;
 use trierarch_runtime::{ContainerStatus, SandboxState, trees};
+use trierarch_supervision::{self as supervision, Component, StartError};
 
 use super::reclaim::reclaim;
+pub use crate::deprecated::kubelet_resource_watch::*;
+use crate::kubelet::address::KubeletAddress;
 use crate::kubelet::context::Context;
 use crate::kubelet::decide::disk_pressure::{self, Claim, NodeDisk};
 use crate::kubelet::decide::eviction::{PodUse, Shortage, to_evict};
@@ -26,7 +27,6 @@ use crate::pod::usage::Usage;
 use crate::pod::{quantity, runs};
 use crate::storage::usage::has_disk_pressure;
 use crate::task;
-use crate::task::Task;
 use crate::{clock, storage};
 
 /// The interval between two checks of the node (`Spec:` Kubernetes "Node-pressure Eviction", housekeeping interval).
@@ -37,135 +37,113 @@ const CLAIMS_PERIOD: Duration = Duration::from_secs(1);
 /// Under disk pressure, the pause between two measurements of the claims is this many times as long as a measurement,
 /// up to a [`PERIOD`].
 const CLAIMS_PAUSE_FACTOR: u32 = 10;
-/// The interval at which the image store deletes unreferenced data: layers of failed pulls and unfinished uploads.
-const COLLECT_PERIOD: Duration = Duration::from_secs(600);
 
-/// The minimum interval between two updates of the QoS classes' CPU shares, however many pods change.
-const CLASS_SHARES_PERIOD: Duration = Duration::from_secs(1);
+pub(crate) struct Eviction {
+    context: Arc<Context>,
+    pods: Reflector<Pod>,
+    /// An eviction that a restarting kubelet misses is found again by a later check.
+    kubelet: KubeletAddress<EvictPod>,
+    baselines: Baselines,
+    next_full_check: Instant,
+}
 
-/// Monitors resource usage until the kubelet or the pod reflector stops.
-pub async fn watch(context: Arc<Context>, pods: Reflector<Pod>, kubelet: Recipient<EvictPod>) {
-    pods.ready().await;
-    let _remover = Task::spawn(crate::images::removal::remove_unused_images(Arc::clone(&context.node)));
-    let _collector = Task::spawn(collect_images(Arc::clone(&context)));
-    let _share_updater = Task::spawn(update_class_shares(Arc::clone(&context), pods.clone()));
-    let (mut changes, mut baselines) = (pods.changes(), None);
-    let (mut next_check, mut next_full_check) = (Instant::now(), Instant::now());
-    loop {
-        tokio::time::sleep_until(next_check).await;
-        changes.mark_unchanged();
+pub(crate) enum Message {
+    /// The pause after the previous check has ended.
+    Check,
+    /// The node may have got its first pods. A node without pods has no timer.
+    PodsArrived,
+}
+
+impl Component for Eviction {
+    type Input = (Arc<Context>, Reflector<Pod>, KubeletAddress<EvictPod>);
+    type Message = Message;
+
+    /// Measuring volumes with millions of files takes minutes.
+    const TIME_LIMIT: Duration = Duration::from_secs(1800);
+
+    async fn start(
+        (context, pods, kubelet): Self::Input,
+        actor: &supervision::Context<Message>,
+    ) -> Result<Self, StartError> {
+        pods.ready().await;
+        actor.notify(Message::PodsArrived);
+        Ok(Self {
+            context,
+            pods,
+            kubelet,
+            baselines: None,
+            next_full_check: Instant::now(),
+        })
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        if matches!(message, Message::PodsArrived) {
+            self.context.storage.kept_space.forbid();
+        }
+
         let began = Instant::now();
-        let is_full_check = began >= next_full_check;
+        let is_full_check = began >= self.next_full_check;
         if is_full_check {
-            next_full_check = began + PERIOD;
+            self.next_full_check = began + PERIOD;
         }
-        if pods.objects().is_empty() && context.runtime.list_sandboxes().is_empty() {
-            baselines = None;
-            context.storage.kept_space.allow(clock::instant_now());
-            if changes.changed().await.is_err() {
-                return;
-            }
-            context.storage.kept_space.forbid();
-            continue;
+
+        let mut changes = self.pods.changes();
+        if self.pods.objects().is_empty() && self.context.runtime.list_sandboxes().is_empty() {
+            self.baselines = None;
+            self.context.storage.kept_space.allow(clock::instant_now());
+            actor.wait_for(async move {
+                let _the_component_keeps_the_sender = changes.changed().await;
+                Message::PodsArrived
+            });
+            return actor.succeeded();
         }
-        let (task_context, objects, mut task_baselines) = (Arc::clone(&context), pods.objects(), baselines.take());
-        let work = move || {
-            let pods = objects.values();
-            (
-                if is_full_check {
-                    find_evictions(&task_context, pods, &mut task_baselines)
-                } else {
-                    find_claim_evictions(&task_context, pods)
-                },
-                task_baselines,
-            )
+
+        actor.record(&self.check(is_full_check).await);
+        actor.at(self.next_check(began.elapsed()), Message::Check);
+    }
+}
+
+impl Eviction {
+    async fn check(&mut self, is_full_check: bool) -> Result<(), tokio::task::JoinError> {
+        let context = Arc::clone(&self.context);
+        let pods = self.pods.objects();
+        let mut baselines = self.baselines.take();
+        let measure = move || {
+            let evictions = if is_full_check {
+                find_evictions(&context, pods.values(), &mut baselines)
+            } else {
+                find_claim_evictions(&context, pods.values())
+            };
+            (evictions, baselines)
         };
-        let evictions;
-        (evictions, baselines) = task::spawn_blocking(work).await.unwrap_or_default();
+        let (evictions, baselines) = task::spawn_blocking(measure).await?;
+        self.baselines = baselines;
+
         for (uid, failure) in evictions {
             tracing::warn!(uid, reason = failure.message, "Evicted a pod");
-            if kubelet.send(EvictPod { uid, failure }).await.is_err() {
-                return;
-            }
+            self.kubelet.send(EvictPod { uid, failure }).await;
         }
-        let uses_claims = pods.objects().values().any(|pod| !is_terminal(pod) && has_claims(pod));
+        Ok(())
+    }
+
+    fn next_check(&self, check_time: Duration) -> Instant {
+        let uses_claims = self
+            .pods
+            .objects()
+            .values()
+            .any(|pod| !is_terminal(pod) && has_claims(pod));
         let pause = if uses_claims {
-            CLAIMS_PERIOD.max(began.elapsed() * CLAIMS_PAUSE_FACTOR)
+            CLAIMS_PERIOD.max(check_time * CLAIMS_PAUSE_FACTOR)
         } else {
             PERIOD
         };
-        next_check = next_full_check
-            .min(Instant::now() + pause)
-            .max(Instant::now() + CLAIMS_PERIOD);
+
+        let now = Instant::now();
+        self.next_full_check.min(now + pause).max(now + CLAIMS_PERIOD)
     }
 }
 
-async fn update_class_shares(context: Arc<Context>, pods: Reflector<Pod>) {
-    let (mut changes, mut applied) = (pods.changes(), None);
-    let mut ticks = tokio::time::interval(CLASS_SHARES_PERIOD);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        ticks.tick().await;
-        changes.mark_unchanged();
-        let wanted = resources::class_shares(
-            pods.objects()
-                .values()
-                .map(|pod| &**pod)
-                .filter(|pod| !is_terminal(pod)),
-        );
-        if applied != Some(wanted) {
-            let runtime = Arc::clone(&context.runtime);
-            let set = move |(cgroup, shares)| {
-                runtime.set_group_resources(
-                    cgroup,
-                    &Resources {
-                        cpu_shares: Some(shares),
-                        ..Resources::default()
-                    },
-                )
-            };
-            match task::spawn_blocking(move || wanted.into_iter().try_for_each(set)).await {
-                Ok(Ok(())) => applied = Some(wanted),
-                Ok(Err(error)) => tracing::warn!(%error, "Could not set the CPU shares of the QoS classes"),
-                Err(error) => tracing::warn!(%error, "Could not set the CPU shares of the QoS classes"),
-            }
-        }
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
-}
-
-/// Returns the timer for image garbage collection. The first tick is delayed by one period, because a starting agent is
-/// busy starting pods.
-fn image_gc_interval() -> tokio::time::Interval {
-    let mut ticks = tokio::time::interval_at(tokio::time::Instant::now() + COLLECT_PERIOD, COLLECT_PERIOD);
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    ticks
-}
-
-async fn collect_images(context: Arc<Context>) {
-    let mut ticks = image_gc_interval();
-    loop {
-        ticks.tick().await;
-        let store = context.images.store().clone();
-        match task::spawn_blocking(move || store.auto_gc(clock::system_now())).await {
-            Ok(Ok(freed)) => tracing::debug!(
-                blobs = freed.blobs,
-                layers = freed.layers,
-                bytes = freed.freed_bytes,
-                "Garbage-collected unused image data"
-            ),
-            Ok(Err(error)) => tracing::warn!(
-                error = trierarch_images::chain(&error),
-                "Could not garbage-collect unused image data"
-            ),
-            Err(error) => tracing::warn!(%error, "Could not garbage-collect unused image data"),
-        }
-    }
-}
-
-fn is_terminal(pod: &Pod) -> bool {
+pub(crate) fn is_terminal(pod: &Pod) -> bool {
     matches!(
         pod.status.as_ref().and_then(|s| s.phase.as_deref()),
         Some("Succeeded" | "Failed")
@@ -427,17 +405,6 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-
-    #[tokio::test]
-    async fn a_starting_agent_collects_nothing() {
-        let mut ticks = image_gc_interval();
-        let sooner = tokio::time::sleep(Duration::from_millis(1));
-        tokio::select! {
-            biased;
-            _ = ticks.tick() => panic!("at once"),
-            () = sooner => {}
-        }
-    }
 
     #[test]
     fn files_count_by_their_disk_usage() {

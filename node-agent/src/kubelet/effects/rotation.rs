@@ -6,8 +6,10 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
+use tokio::time::Instant;
 use trierarch_client::rotation::{self, APPLIED_ANNOTATION, PublicCredentials, WANTED_ANNOTATION};
 use trierarch_client::{Error, PatchKind, Reflector};
+use trierarch_supervision::{self as supervision, Component, StartError};
 
 use crate::context::NodeContext;
 use crate::node::bootstrap::BootstrapError;
@@ -19,41 +21,136 @@ const PAUSE_MAX: Duration = Duration::from_secs(10);
 
 /// Reads the cluster's credentials at the start, and again whenever the Node's annotations or a master's certificate
 /// call for it.
-pub(crate) async fn follow(context: Arc<NodeContext>, pods: Reflector<Pod>) {
-    let Some(credentials) = &context.config.credentials else {
-        return;
-    };
-    let mut changes = context.nodes.changes();
-    loop {
+pub(crate) struct CredentialRotation {
+    context: Arc<NodeContext>,
+    pods: Reflector<Pod>,
+    /// The Node's [`WANTED_ANNOTATION`] when the current round of attempts began.
+    wanted: Option<String>,
+    phase: Phase,
+    /// The pause after the next attempt that leaves something to do.
+    pause: Duration,
+    /// Whether a master's certificate has called for an attempt that is not yet scheduled.
+    has_unexpected_authority: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Phase {
+    Attempting,
+    Pausing { since: Instant },
+    CaughtUp,
+}
+
+pub(crate) enum Message {
+    /// The Node's annotations may have changed.
+    NodesChanged,
+    /// A master has presented a certificate from another authority than the expected one.
+    AuthorityUnexpected,
+    /// An attempt has ended, with whether nothing is left to do.
+    Attempted(Box<Result<bool, BootstrapError>>),
+    /// The next attempt is due.
+    PauseEnded,
+}
+
+impl Component for CredentialRotation {
+    type Input = (Arc<NodeContext>, Reflector<Pod>);
+    type Message = Message;
+
+    async fn start((context, pods): Self::Input, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        if let Some(credentials) = context.config.credentials.clone() {
+            actor.on_change(context.nodes.changes(), || Message::NodesChanged);
+            actor.subscribe(futures::stream::unfold(credentials, |credentials| async move {
+                credentials.unexpected_authority.notified().await;
+                Some((Message::AuthorityUnexpected, credentials))
+            }));
+        }
+
         let wanted = annotation(&context, WANTED_ANNOTATION);
-        let mut pause = PAUSE_MIN;
-        loop {
-            match catch_up(&context, credentials, &pods, wanted.is_some()).await {
-                Ok(true) => break,
-                Ok(false) => {}
-                // Masters of an older release do not serve the path.
-                Err(BootstrapError::Client(Error::Api(error)))
-                    if wanted.is_none() && matches!(error.reason.code(), 401 | 403 | 404) =>
-                {
-                    break;
+        let mut component = Self {
+            context,
+            pods,
+            wanted,
+            phase: Phase::CaughtUp,
+            pause: PAUSE_MIN,
+            has_unexpected_authority: false,
+        };
+        component.attempt(actor);
+        Ok(component)
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        match message {
+            Message::NodesChanged => {}
+            Message::AuthorityUnexpected => self.has_unexpected_authority = true,
+            Message::Attempted(outcome) => self.on_attempted(*outcome, actor),
+            Message::PauseEnded => self.attempt(actor),
+        }
+
+        match self.phase {
+            Phase::Pausing { since } if self.has_unexpected_authority => {
+                self.has_unexpected_authority = false;
+                actor.at(since + PAUSE_MIN, Message::PauseEnded);
+            }
+            Phase::CaughtUp => {
+                let wanted = annotation(&self.context, WANTED_ANNOTATION);
+                if std::mem::take(&mut self.has_unexpected_authority) || wanted != self.wanted {
+                    self.wanted = wanted;
+                    self.pause = PAUSE_MIN;
+                    self.attempt(actor);
                 }
-                Err(BootstrapError::Client(error)) if wanted.is_none() => {
-                    tracing::debug!(%error, "Could not read the cluster's credentials")
-                }
-                Err(error) => tracing::warn!(
+            }
+            Phase::Pausing { .. } | Phase::Attempting => {}
+        }
+    }
+}
+
+impl CredentialRotation {
+    fn attempt(&mut self, actor: &supervision::Context<Message>) {
+        let Some(credentials) = self.context.config.credentials.clone() else {
+            return;
+        };
+
+        let context = Arc::clone(&self.context);
+        let pods = self.pods.clone();
+        let should_report = self.wanted.is_some();
+        self.phase = Phase::Attempting;
+        // This has no time limit, because it waits for the first list of pods.
+        actor.wait_for(async move {
+            let outcome = catch_up(&context, &credentials, &pods, should_report).await;
+            Message::Attempted(Box::new(outcome))
+        });
+    }
+
+    fn on_attempted(&mut self, outcome: Result<bool, BootstrapError>, actor: &supervision::Context<Message>) {
+        let has_caught_up = match outcome {
+            Ok(has_caught_up) => has_caught_up,
+            // Masters of an older release do not serve the path.
+            Err(BootstrapError::Client(Error::Api(error)))
+                if self.wanted.is_none() && matches!(error.reason.code(), 401 | 403 | 404) =>
+            {
+                true
+            }
+            Err(BootstrapError::Client(error)) if self.wanted.is_none() => {
+                tracing::debug!(%error, "Could not read the cluster's credentials");
+                actor.note_error(&error);
+                false
+            }
+            Err(error) => {
+                tracing::warn!(
                     error = &error as &dyn std::error::Error,
                     "Could not follow a rotation of credentials, trying again"
-                ),
+                );
+                actor.note_error(&error);
+                false
             }
-            tokio::time::sleep(PAUSE_MIN).await;
-            let _elapsed = tokio::time::timeout(pause - PAUSE_MIN, credentials.unexpected_authority.notified()).await;
-            pause = (pause * 3 / 2).min(PAUSE_MAX);
-        }
-        while annotation(&context, WANTED_ANNOTATION) == wanted {
-            tokio::select! {
-                changed = changes.changed() => if changed.is_err() { return },
-                () = credentials.unexpected_authority.notified() => break,
-            }
+        };
+
+        if has_caught_up {
+            self.phase = Phase::CaughtUp;
+            actor.succeeded();
+        } else {
+            self.phase = Phase::Pausing { since: Instant::now() };
+            actor.after(self.pause, Message::PauseEnded);
+            self.pause = (self.pause * 3 / 2).min(PAUSE_MAX);
         }
     }
 }

@@ -58,18 +58,21 @@ impl Directory {
         files.with_context(|| format!("cannot read {}", self.path.display()))
     }
 
-    /// Returns when the manifests may have changed since the last read.
-    pub(super) async fn changed(&self) {
-        let Some(events) = self
+    /// Returns a future that waits until the manifests may have changed since the last read.
+    pub(super) fn changed(&self) -> impl Future<Output = ()> + use<> {
+        let needs_polling = self.needs_polling;
+        let events = self
             .inotify
             .as_ref()
-            .and_then(|inotify| Receiver::from_owned_fd_unchecked(inotify.as_fd().try_clone_to_owned().ok()?).ok())
-        else {
-            return tokio::time::sleep(POLL_PERIOD).await;
-        };
-        tokio::select! {
-            _ = events.readable() => tokio::time::sleep(SETTLE_TIME).await,
-            () = tokio::time::sleep(POLL_PERIOD), if self.needs_polling => {}
+            .and_then(|inotify| Receiver::from_owned_fd_unchecked(inotify.as_fd().try_clone_to_owned().ok()?).ok());
+        async move {
+            let Some(events) = events else {
+                return tokio::time::sleep(POLL_PERIOD).await;
+            };
+            tokio::select! {
+                _ = events.readable() => tokio::time::sleep(SETTLE_TIME).await,
+                () = tokio::time::sleep(POLL_PERIOD), if needs_polling => {}
+            }
         }
     }
 }

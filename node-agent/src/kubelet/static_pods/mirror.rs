@@ -1,14 +1,14 @@
 //! Keeps one mirror pod in the API for each static pod, with that pod's status.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use trierarch_api::json::at;
 use trierarch_client::{Client, Error, PatchKind, Reflected, Reflector};
+use trierarch_supervision::{self as supervision, Component, StartError};
 
-use crate::kubelet::context::Context;
+use super::feed::Feed;
 use crate::kubelet::worker::status_diff::status_patch;
 use crate::pod::origin::{MIRROR, annotation, is_mirror};
 
@@ -74,34 +74,111 @@ fn mirror_of(pod: &Pod, node_uid: Option<&str>) -> Value {
     mirror
 }
 
-pub(super) async fn sync(context: &Context, bound: &Reflector<Pod>) {
-    futures::future::join(bound.ready(), context.nodes.ready()).await;
-    let (mut static_pods, mut bound_changes) = (context.static_pods.subscribe(), bound.changes());
-    let (node, mut failures) = (&context.config.node_name, BTreeMap::new());
-    loop {
-        let node_uid = context.nodes.get("", node).and_then(|node| node.metadata.uid.clone());
-        let pending = writes(&static_pods.borrow_and_update(), &bound.objects(), node_uid.as_deref());
-        let earlier_failures = std::mem::take(&mut failures);
-        for (key, write) in &pending {
-            let Err(error) = send(context.client(), bound, key, write).await else {
-                continue;
-            };
-            let message = format!("cannot write the mirror pod {}/{}: {error}", key.0, key.1);
-            let is_refusal = matches!(error, Error::Api(_)) && matches!(write, Write::Create(_)) && node_uid.is_some();
-            if is_refusal && earlier_failures.get(key) != Some(&message) {
-                tracing::warn!(namespace = key.0, pod = key.1, %error, "Could not create a mirror pod");
-                context.events.node(node, true, "FailedMirrorPod", &message);
+pub(crate) struct MirrorPods {
+    feed: Feed,
+    /// Whether a round of writes or the pause after it is in progress.
+    is_busy: bool,
+    /// Whether another round must follow that pause.
+    is_stale: bool,
+}
+
+pub(crate) enum Message {
+    /// A pod has changed, or a retry is due.
+    Sync,
+    /// A round of writes has finished.
+    Written,
+    /// The [`WRITE_PAUSE`] has ended.
+    PauseEnded,
+}
+
+impl Component for MirrorPods {
+    type Input = Feed;
+    type Message = Message;
+
+    /// While the masters are away, each write of a round times out.
+    const TIME_LIMIT: Duration = Duration::from_secs(3600);
+
+    async fn start(feed: Feed, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        feed.clone().ready().await;
+        actor.on_change(feed.context.static_pods.subscribe(), || Message::Sync);
+        actor.on_change(feed.bound.changes(), || Message::Sync);
+        actor.notify(Message::Sync);
+        Ok(Self {
+            feed,
+            is_busy: false,
+            is_stale: false,
+        })
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        match message {
+            Message::Sync => self.is_stale = true,
+            Message::Written => {
+                actor.after(WRITE_PAUSE, Message::PauseEnded);
+
+                let failure = self.feed.mirror_failures.lock().values().next().cloned();
+                if let Some(failure) = failure {
+                    actor.note_error(&failure);
+                    actor.after(WRITE_PAUSE + RETRY_DELAY, Message::Sync);
+                } else {
+                    actor.succeeded();
+                }
             }
-            failures.insert(key.clone(), message);
+            Message::PauseEnded => self.is_busy = false,
         }
-        if !pending.is_empty() {
-            tokio::time::sleep(WRITE_PAUSE).await;
+
+        if !self.is_busy && std::mem::take(&mut self.is_stale) {
+            self.begin_round(actor);
         }
-        tokio::select! {
-            _ = static_pods.changed() => {}
-            _ = bound_changes.changed() => {}
-            () = tokio::time::sleep(RETRY_DELAY), if !failures.is_empty() => {}
+    }
+}
+
+impl MirrorPods {
+    fn begin_round(&mut self, actor: &supervision::Context<Message>) {
+        actor.cancel_timer(&Message::Sync);
+
+        let context = &self.feed.context;
+        let node = context.nodes.get("", &context.config.node_name);
+        let node_uid = node.and_then(|node| node.metadata.uid.clone());
+        let pending = writes(
+            &context.static_pods.borrow(),
+            &self.feed.bound.objects(),
+            node_uid.as_deref(),
+        );
+        self.feed
+            .mirror_failures
+            .lock()
+            .retain(|failed, _| pending.iter().any(|(key, _)| key == failed));
+        if pending.is_empty() {
+            return actor.succeeded();
         }
+
+        let feed = self.feed.clone();
+        self.is_busy = true;
+        actor.start(async move {
+            for (key, write) in &pending {
+                Box::pin(send_and_report(&feed, key, write, node_uid.is_some())).await;
+            }
+            Message::Written
+        });
+    }
+}
+
+async fn send_and_report(feed: &Feed, key: &Key, write: &Write, is_registered: bool) {
+    let context = &feed.context;
+    let Err(error) = send(context.client(), &feed.bound, key, write).await else {
+        feed.mirror_failures.lock().remove(key);
+        return;
+    };
+
+    let message = format!("cannot write the mirror pod {}/{}: {error}", key.0, key.1);
+    let earlier = feed.mirror_failures.lock().insert(key.clone(), message.clone());
+    let is_refusal = matches!(error, Error::Api(_)) && matches!(write, Write::Create(_)) && is_registered;
+    if is_refusal && earlier.as_ref() != Some(&message) {
+        tracing::warn!(namespace = key.0, pod = key.1, %error, "Could not create a mirror pod");
+        context
+            .events
+            .node(&context.config.node_name, true, "FailedMirrorPod", &message);
     }
 }
 

@@ -4,21 +4,28 @@
 //! of the agent gets one list of pods, in which the static pods take the place of their mirror pods.
 
 mod directory;
+mod feed;
 mod manifest;
 mod mirror;
 mod plan;
+mod pod_list;
 #[cfg(test)]
 mod tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::Pod;
+use parking_lot::Mutex;
 use tokio::sync::watch;
-use trierarch_client::reflector::Publisher;
 use trierarch_client::{Reflected, Reflector};
+use trierarch_supervision::{self as supervision, Component, StartError};
 
 use self::directory::Directory;
+pub(crate) use self::feed::Feed;
+pub(crate) use self::mirror::MirrorPods;
+pub(crate) use self::pod_list::PodList;
 use super::context::Context;
 use super::effects::leftovers;
 use crate::pod::origin::is_static;
@@ -28,11 +35,10 @@ use crate::task;
 pub(super) type StaticPods = watch::Sender<Reflected<Pod>>;
 
 /// Returns all pods of the node. The list holds the static pods from the start, and becomes ready when the pods that
-/// are `bound` to the node, and the Node itself, have been read from the API.
-pub(crate) async fn start(context: Arc<Context>, bound: Reflector<Pod>) -> Reflector<Pod> {
+/// are `bound` to the node, and the Node itself, have been read from the API. The components that take the
+/// [`Feed`] keep it up to date.
+pub(crate) async fn open(context: Arc<Context>, bound: Reflector<Pod>) -> (Reflector<Pod>, Feed) {
     let data_dir = context.config.data_dir.clone();
-    let path = context.config.pod_manifest_path.clone();
-    let mut directory = Directory::new(path.unwrap_or_else(|| data_dir.join(crate::data_dir::STATIC_PODS)));
     let saved = task::spawn_blocking(move || leftovers::saved_pods(&data_dir))
         .await
         .unwrap_or_default();
@@ -41,23 +47,57 @@ pub(crate) async fn start(context: Arc<Context>, bound: Reflector<Pod>) -> Refle
         .filter(is_static)
         .map(|pod| (plan::key(&pod), Arc::new(pod)));
     context.static_pods.send_replace(adopted.collect());
-    let mut reported = load(&context, &mut directory, &BTreeSet::new()).await;
+    let reported = load(&context, &mut manifest_directory(&context), &BTreeSet::new()).await;
+
     let initial = context.static_pods.borrow().clone();
-    Reflector::derive(initial, |publisher| {
-        Box::pin(async move {
-            let follow_files = async {
-                loop {
-                    directory.changed().await;
-                    reported = load(&context, &mut directory, &reported).await;
-                }
-            };
-            tokio::join!(
-                follow_files,
-                publish(&context, &bound, publisher),
-                Box::pin(mirror::sync(&context, &bound))
-            );
-        })
-    })
+    let (pods, publisher) = Reflector::detached(initial);
+    let feed = Feed {
+        context,
+        bound,
+        publisher,
+        manifest_problems: Arc::new(Mutex::new(reported)),
+        mirror_failures: Arc::default(),
+    };
+    (pods, feed)
+}
+
+/// Keeps the static pods in line with their files.
+pub(crate) struct Manifests {
+    feed: Feed,
+    directory: Directory,
+}
+
+pub(crate) enum Message {
+    /// The files may have changed since the last read.
+    FilesChanged,
+}
+
+impl Component for Manifests {
+    type Input = Feed;
+    type Message = Message;
+
+    async fn start(feed: Feed, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        let directory = manifest_directory(&feed.context);
+        actor.notify(Message::FilesChanged);
+        Ok(Self { feed, directory })
+    }
+
+    async fn handle(&mut self, Message::FilesChanged: Message, actor: &supervision::Context<Message>) {
+        let reported = self.feed.manifest_problems.lock().clone();
+        let problems = load(&self.feed.context, &mut self.directory, &reported).await;
+        match problems.first() {
+            Some(problem) => actor.note_error(problem),
+            None => actor.succeeded(),
+        }
+        *self.feed.manifest_problems.lock() = problems;
+
+        actor.wait_for(self.directory.changed().map(|()| Message::FilesChanged));
+    }
+}
+
+fn manifest_directory(context: &Context) -> Directory {
+    let path = context.config.pod_manifest_path.clone();
+    Directory::new(path.unwrap_or_else(|| context.config.data_dir.join(crate::data_dir::STATIC_PODS)))
 }
 
 /// Records the status of a static pod, unless the pod has been replaced.
@@ -90,22 +130,4 @@ async fn load(context: &Context, directory: &mut Directory, reported: &BTreeSet<
         context.events.node(node, true, "InvalidStaticPod", problem);
     }
     problems
-}
-
-async fn publish(context: &Context, bound: &Reflector<Pod>, publisher: Publisher<Pod>) {
-    let (mut static_pods, mut bound_changes) = (context.static_pods.subscribe(), bound.changes());
-    // A worker may have set a status before this task first ran.
-    static_pods.mark_changed();
-    let (mut bound_pods, mut is_ready) = (Arc::default(), false);
-    loop {
-        tokio::select! {
-            _ = futures::future::join(bound.ready(), context.nodes.ready()), if !is_ready => is_ready = true,
-            _ = bound_changes.changed() => {}
-            _ = static_pods.changed() => {}
-        }
-        if is_ready {
-            bound_pods = bound.objects();
-        }
-        publisher.publish(plan::merge(&bound_pods, &static_pods.borrow_and_update()), is_ready);
-    }
 }

@@ -2,6 +2,7 @@ use std::fs;
 use std::time::Duration;
 
 use serde_json::{Value, json};
+use trierarch_supervision::{Child, Components};
 
 use super::mirror::{Write, writes};
 use super::*;
@@ -137,7 +138,11 @@ fn without_masters_static_pods_are_handled_and_other_pods_are_left_alone() {
         fs::write(&manifest, WEB).unwrap();
         fs::create_dir_all(dir.path().join("pods/ordinary")).unwrap();
         let context = context(config);
-        let pods = start(Arc::clone(&context), Reflector::start(client, "/pods")).await;
+        let (pods, feed) = open(Arc::clone(&context), Reflector::start(client, "/pods")).await;
+        let _tree = Components::default().start(vec![
+            Child::new::<PodList>("pod-list", feed.clone()),
+            Child::new::<Manifests>("static-pods", feed),
+        ]);
         let pod_dir = context.pod_dir(&uids(&pods.objects()));
         let _kubelet = Kubelet::new(context, pods.clone()).start();
         // This node has no capacity, so the pod is rejected and the test needs no sandbox.

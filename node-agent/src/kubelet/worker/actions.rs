@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use actix::{ActorFutureExt as _, AsyncContext as _, Context as ActorContext, WrapFuture as _};
+use actix::{ActorContext as _, ActorFutureExt as _, AsyncContext as _, Context as ActorContext, WrapFuture as _};
+use futures::future::LocalBoxFuture;
+use tracing::Instrument as _;
 
 use super::report::delete;
 use super::{PodWorker, RETRY_DELAY};
@@ -116,6 +118,8 @@ impl PodWorker {
         }
     }
 
+    /// Runs an effect as a separate task. If it were dropped with a worker that has panicked, its blocking work would
+    /// continue unnoticed.
     pub(super) fn spawn_effect(
         &mut self,
         ctx: &mut ActorContext<Self>,
@@ -123,7 +127,14 @@ impl PodWorker {
         work: impl Future<Output = EffectResult> + 'static,
     ) {
         let began = clock::instant_now();
-        ctx.spawn(work.into_actor(self).map(move |result, act, ctx| {
+        let work: LocalBoxFuture<'static, EffectResult> = Box::pin(work);
+        let running = actix::spawn(self.effects.track_future(work.in_current_span()));
+        ctx.spawn(running.into_actor(self).map(move |result, act, ctx| {
+            let Ok(result) = result else {
+                // The effect has panicked. The kubelet replaces this worker.
+                return ctx.stop();
+            };
+
             metrics::pods::step_finished(&key, began.elapsed());
             let elapsed_ms = began.elapsed().as_millis();
             tracing::debug!(pod = act.pod.metadata.name, effect = ?key, elapsed_ms, "Finished an effect");

@@ -19,6 +19,7 @@ use actix::{Actor, ActorContext as _, AsyncContext, Context as ActorContext, Han
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use parking_lot::Mutex;
+use tokio_util::task::TaskTracker;
 use trierarch_api::departure;
 use trierarch_primitives::atomic_file::{self, Durability, Mode};
 
@@ -98,7 +99,10 @@ pub struct PodWorker {
     pacer: Pacer,
     /// When the pod arrived, until all its containers have started. It is `None` for a pod that ran before.
     starting_since: Option<std::time::Instant>,
-    parent: Recipient<WorkerFinished>,
+    /// Set only for a worker that no kubelet has started.
+    pub(crate) parent: Option<Recipient<WorkerFinished>>,
+    /// The running effects. They continue if the worker panics, and its successor starts after them.
+    pub(super) effects: TaskTracker,
     /// The kubelet reads this.
     pub(super) removal: Arc<Mutex<Removal>>,
     _counted: live::Counted,
@@ -106,13 +110,7 @@ pub struct PodWorker {
 
 impl PodWorker {
     /// Creates a worker that resumes from `record`.
-    pub fn new(
-        context: Arc<Context>,
-        pod: Arc<Pod>,
-        vanished: bool,
-        record: PodRecord,
-        parent: Recipient<WorkerFinished>,
-    ) -> Self {
+    pub(crate) fn resume(context: Arc<Context>, pod: Arc<Pod>, vanished: bool, record: PodRecord) -> Self {
         let mut record = record;
         if record.start_time.is_none() {
             record.start_time = Some(
@@ -155,7 +153,8 @@ impl PodWorker {
             volume_changes: None,
             volume_waiter: None,
             pacer: Pacer::default(),
-            parent,
+            parent: None,
+            effects: TaskTracker::new(),
             removal: Arc::default(),
             _counted: live::POD_WORKERS.count(),
         }
@@ -171,6 +170,10 @@ impl PodWorker {
 
     /// Decides on the next actions, starts them, reports the status and schedules the next wake-up.
     fn reconcile(&mut self, ctx: &mut ActorContext<Self>) {
+        let meta = &self.pod.metadata;
+        let span = tracing::info_span!(parent: None, "pod_sync", namespace = meta.namespace, pod = meta.name);
+        let _entered = span.enter();
+
         if self.vanished && self.live.cleaned {
             *self.removal.lock() = Removal::Finished;
             return ctx.stop();
@@ -251,8 +254,13 @@ impl PodWorker {
     fn yield_to_shutdown(&mut self) {
         self.probes.clear();
         self.live.probed.values_mut().for_each(|probed| probed.ready = false);
+        self.cancel_starts();
+    }
+
+    fn cancel_starts(&mut self) {
         for (_, cancel) in self.start_cancellers.drain() {
-            let _ignored = cancel.send(());
+            // Sending fails only if the start has already finished.
+            let _ = cancel.send(());
         }
     }
 
@@ -324,10 +332,7 @@ impl PodWorker {
             self.live.condemned.clear();
             let probed: Vec<String> = self.probes.keys().cloned().collect();
             probed.iter().for_each(|name| self.probe_only_readiness(name));
-            for (_, cancel) in self.start_cancellers.drain() {
-                // Sending fails only if the start has already finished.
-                let _ = cancel.send(());
-            }
+            self.cancel_starts();
         }
         self.live.serves_until = pod_actions::serves_until(&self.pod, self.live.serves_until, clock::now());
         let (before, after) = (
@@ -393,9 +398,15 @@ impl Actor for PodWorker {
         self.context.events.forget(&uid);
         self.probes.clear();
         metrics::probes::forget_pod(&uid);
-        // `send` waits for free capacity in the mailbox, so the kubelet never keeps the entry of a stopped worker.
-        let sent = self.parent.send(WorkerFinished { uid });
-        task::spawn_unless_exiting(async move { _ = sent.await });
+
+        // A pull or a postStart hook may never end, and the next worker waits for it.
+        self.cancel_starts();
+
+        if let Some(parent) = &self.parent {
+            // `send` waits for free capacity in the mailbox, so the parent never keeps the entry of a stopped worker.
+            let sent = parent.send(WorkerFinished { uid });
+            task::spawn_unless_exiting(async move { _ = sent.await });
+        }
     }
 }
 
@@ -407,9 +418,7 @@ impl Handler<WorkerEvent> for PodWorker {
             WorkerEvent::PodChanged(pod) => self.pod_changed(pod, ctx),
             WorkerEvent::PodVanished => {
                 self.vanished = true;
-                for (_, cancel) in self.start_cancellers.drain() {
-                    let _ = cancel.send(());
-                }
+                self.cancel_starts();
             }
             WorkerEvent::SourcesChanged => {
                 self.live

@@ -11,6 +11,7 @@ use trierarch_api::pull_progress;
 use super::PodWorker;
 use crate::images::arrivals::Seen;
 use crate::kubelet::messages::WorkerEvent;
+use crate::kubelet::pod_task;
 use crate::pod::containers::find_container;
 use crate::pod::observed::Waiting;
 use crate::task::Task;
@@ -73,7 +74,7 @@ impl PodWorker {
             let (mut changes, worker) = (seen.clone(), ctx.address());
             let wake =
                 async move { while changes.changed().await.is_ok() && worker.send(WorkerEvent::Tick).await.is_ok() {} };
-            pull.arrival = Some((seen, Task::spawn(wake)));
+            pull.arrival = Some((seen, pod_task::spawn(wake)));
         }
         self.pulls.push(pull);
     }

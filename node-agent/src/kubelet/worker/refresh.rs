@@ -10,8 +10,8 @@ use crate::clock;
 use crate::kubelet::context::PodSources;
 use crate::kubelet::effects;
 use crate::kubelet::messages::{EffectResult, WorkerEvent};
+use crate::kubelet::pod_task;
 use crate::pod::observed::EffectKey;
-use crate::task::Task;
 
 /// The delay before a failed token request is retried.
 const REFRESH_RETRY: SignedDuration = SignedDuration::from_secs(10);
@@ -39,7 +39,7 @@ impl PodWorker {
         {
             let address = ctx.address();
             let notify = move || address.send(WorkerEvent::SourcesChanged);
-            self.projections = Some(Task::spawn(projections.follow(notify)));
+            self.projections = Some(pod_task::spawn(projections.follow(notify)));
         }
     }
 
@@ -53,7 +53,7 @@ impl PodWorker {
             let mut changes = watched.changes();
             let address = ctx.address();
             changes.mark_unchanged();
-            self.source_watchers.push(Task::spawn(async move {
+            self.source_watchers.push(pod_task::spawn(async move {
                 while changes.changed().await.is_ok() {
                     if address.send(WorkerEvent::SourcesChanged).await.is_err() {
                         return;
