@@ -73,6 +73,18 @@ fn cgroup_error(path: &str, reason: impl std::fmt::Display) -> Error {
     }
 }
 
+/// Checks that `parent` is below the root cgroup, because the runtime kills and removes everything in it.
+pub(crate) fn check_parent(parent: &str) -> Result<()> {
+    let names = Vec::from_iter(parent.split('/').filter(|name| !matches!(*name, "" | ".")));
+    if names.is_empty() || names.contains(&"..") {
+        return Err(Error::InvalidSpec {
+            field: "cgroup parent",
+            reason: format!("{parent:?} is not below the root cgroup: use a name such as \"trierarch\""),
+        });
+    }
+    Ok(())
+}
+
 impl Cgroups {
     /// Detects the mounted hierarchies. If there is none, all operations are no-ops.
     pub(crate) fn find(parent: &str, sys: Arc<dyn Sys>) -> Cgroups {

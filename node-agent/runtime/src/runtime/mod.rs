@@ -101,8 +101,9 @@ impl Runtime {
     ///
     /// # Errors
     /// Returns an error if the state directory or the shim executable cannot be created, or if existing state cannot be
-    /// read.
+    /// read, or if `cgroup_parent` is not below the root cgroup.
     pub fn new(config: RuntimeConfig) -> Result<Runtime> {
+        crate::cgroup::check_parent(&config.cgroup_parent)?;
         let cgroups = Cgroups::find(&config.cgroup_parent, config.sys.clone());
         Runtime::with_cgroups(config, cgroups)
     }

@@ -273,3 +273,13 @@ fn containers_run_on_the_v2_hierarchy_as_root() {
     fixture.runtime.remove_sandbox("pod").unwrap();
     assert_eq!(fixture.state_entry_count(), 0);
 }
+
+#[test]
+fn the_cgroup_parent_must_be_below_the_root() {
+    for parent in ["", "/", "./", "..", "pods/../.."] {
+        assert!(crate::cgroup::check_parent(parent).is_err(), "{parent:?}");
+    }
+    for parent in ["trierarch", "/pods.slice/n1/", ".hidden"] {
+        assert!(crate::cgroup::check_parent(parent).is_ok(), "{parent:?}");
+    }
+}
