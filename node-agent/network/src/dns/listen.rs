@@ -79,6 +79,11 @@ impl<A: QueryHandler> Listeners<A> {
         Ok(())
     }
 
+    /// Waits until the task of a socket has ended. Returns at once if there is none.
+    pub(crate) async fn failed(&mut self) {
+        let _the_panic_hook_reports_it = self.tasks.join_next().await;
+    }
+
     /// Stops reading new queries, and waits a limited time for the responses to those that were read.
     pub(crate) async fn finish(mut self) {
         drop(self.stop);

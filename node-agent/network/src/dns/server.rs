@@ -196,6 +196,12 @@ impl DnsServer {
         Arc::clone(&self.failures)
     }
 
+    /// Internal: waits until one of the sockets is no longer served, which only a panic causes.
+    #[doc(hidden)]
+    pub async fn failed(&mut self) {
+        self.listeners.failed().await;
+    }
+
     /// Leaves new queries to the other servers on the same sockets, and completes the queries in progress.
     pub async fn finish(self) {
         self.listeners.finish().await;

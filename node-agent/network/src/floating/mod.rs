@@ -76,6 +76,13 @@ impl<A: AnyAddress> FloatingOf<A> {
         self.0.lock().status.subscribe()
     }
 
+    /// Internal: returns whether the thread has panicked, and if so lets the next candidacy start another. A panic
+    /// notifies the receivers of [`Self::status`].
+    #[doc(hidden)]
+    pub fn take_failure(&self) -> bool {
+        self.0.lock().worker.take_if(|worker| worker.has_panicked()).is_some()
+    }
+
     /// Hands over all addresses, and ignores later candidacies. Blocks for at most a second.
     pub fn withdraw(&self) {
         let mut inner = self.0.lock();

@@ -6,7 +6,9 @@ use std::io::{self, Read as _, Write as _};
 use std::net::Ipv6Addr;
 use std::os::fd::AsFd as _;
 use std::os::unix::net::UnixStream;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
@@ -50,6 +52,7 @@ pub(super) struct WorkerHandle<A> {
     /// Writing wakes the worker, and closing stops it.
     waker: UnixStream,
     stopped: mpsc::Receiver<()>,
+    has_panicked: Arc<AtomicBool>,
 }
 
 struct Worker<A> {
@@ -85,7 +88,7 @@ impl<A: AnyAddress> WorkerHandle<A> {
                 .transpose()
                 .map_err(io::Error::other)?,
             file: config.state_file.clone().map(saved::writer).transpose()?,
-            status,
+            status: status.clone(),
             upkeep_at: 0,
             rescan_at: 0,
         };
@@ -96,13 +99,22 @@ impl<A: AnyAddress> WorkerHandle<A> {
             inbox: Arc::default(),
             waker,
             stopped,
+            has_panicked: Arc::default(),
         };
         let inbox = Arc::clone(&handle.inbox);
+        let has_panicked = Arc::clone(&handle.has_panicked);
         std::thread::Builder::new().name("floating".to_owned()).spawn(move || {
-            worker.run(&inbox, wakeups);
+            if catch_unwind(AssertUnwindSafe(|| worker.run(&inbox, wakeups))).is_err() {
+                has_panicked.store(true, Ordering::Release);
+                status.send_replace(StatusOf::default());
+            }
             drop(running);
         })?;
         Ok(handle)
+    }
+
+    pub(super) fn has_panicked(&self) -> bool {
+        self.has_panicked.load(Ordering::Acquire)
     }
 
     pub(super) fn set(&self, wanted: Saved<A>) {
