@@ -9,17 +9,49 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use tokio::sync::watch;
+use tokio::time::Instant;
 use trierarch_client::reflector::Reflected;
 use trierarch_network::apply::{PeerNode, PodNetworkOptions};
 use trierarch_network::{Block, Family, PodNetwork, PodNetworkError, pod_routes};
+use trierarch_supervision::{self as supervision, Component, StartError};
 
 use super::settings::{Follower, STATE_DIR, SettingsError};
+use super::{encryption, uninterrupted};
 use crate::context::NodeContext;
 use crate::node::addresses;
 use crate::node::problems::Problem;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 const ROUTE_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Brings the pod network up, and keeps it in line with the Nodes.
+pub(crate) struct PodNetworkSync {
+    input: Input,
+    settings: Follower,
+    applied_peers: Option<Vec<PeerNode>>,
+    /// The subscription to the state of encryption, which matters only until the network is up.
+    sealing: supervision::Job,
+    next_retry: Instant,
+    /// Whether the whole agent is about to restart with other address ranges.
+    is_agent_restarting: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct Input {
+    pub(super) context: Arc<NodeContext>,
+    /// Gets the pod network once it is up, and again whenever it has got other options. A restarted component continues
+    /// with this network, and so with its address allocations.
+    pub(super) published: watch::Sender<Option<Arc<PodNetwork>>>,
+}
+
+pub(crate) enum Message {
+    /// A Node or the state of encryption has changed.
+    Sync,
+    /// The delay after a failure has passed.
+    Retry,
+    /// It is time to check for lost routes. A link loses them when it goes down, for example during a suspend.
+    CheckRoutes,
+}
 
 #[derive(Debug, thiserror::Error)]
 enum SetUpError {
@@ -45,54 +77,115 @@ pub(crate) async fn restore_routes(data_dir: &Path, node_ips: &[IpAddr]) {
     }
 }
 
-/// Publishes the pod network to `published` once it is up, and again whenever it has got other options.
-pub(crate) async fn maintain(context: &NodeContext, published: watch::Sender<Option<Arc<PodNetwork>>>) {
-    let (nodes, mut changes) = (&context.nodes, context.nodes.changes());
-    let mut applied_peers = None;
-    let mut settings = Follower::new(&context.config.data_dir);
-    let has_ipv6 = context.addressing.pod_cidrs.get(Family::V6).is_some();
-    let [mut retry, mut route_check] = [RETRY_INTERVAL, ROUTE_CHECK_INTERVAL].map(|period| {
-        let mut interval = tokio::time::interval(period);
-        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        interval
-    });
-    loop {
-        context.pings.set_cluster_size(nodes.objects().len());
-        let outcome = set_up(context, &mut settings).await.map(|changed| {
-            if changed.is_some() {
-                published.send_replace(changed);
-                applied_peers = None;
-            }
-        });
-        let is_restarting = matches!(outcome, Err(SetUpError::Settings(SettingsError::RestartNeeded)))
+impl Component for PodNetworkSync {
+    type Input = Input;
+    type Message = Message;
+
+    async fn start(input: Input, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        let context = &input.context;
+        actor.notify(Message::Sync);
+        actor.on_change(context.nodes.changes(), || Message::Sync);
+        actor.every(ROUTE_CHECK_INTERVAL, || Message::CheckRoutes);
+
+        Ok(Self {
+            settings: Follower::new(&context.config.data_dir),
+            applied_peers: None,
+            sealing: actor.on_change(context.is_sealed.subscribe(), || Message::Sync),
+            next_retry: Instant::now(),
+            is_agent_restarting: false,
+            input,
+        })
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        if self.is_agent_restarting {
+            return;
+        }
+        match message {
+            Message::Sync => {}
+            Message::Retry => self.next_retry = Instant::now() + RETRY_INTERVAL,
+            Message::CheckRoutes => self.check_routes(),
+        }
+
+        let context = Arc::clone(&self.input.context);
+        context.pings.set_cluster_size(context.nodes.objects().len());
+        let set_up = self.set_up().await;
+        self.is_agent_restarting = matches!(set_up, Err(SetUpError::Settings(SettingsError::RestartNeeded)))
             && context.extras.on_restart_needed.is_some();
-        if is_restarting {
-            // Returning would end the Lease's renewal before the agent stops.
-            return std::future::pending().await;
+        if self.is_agent_restarting {
+            return;
         }
-        context.problems.record_pod_network(&outcome);
-        let (network, mut has_failed) = (published.borrow().clone(), outcome.is_err());
-        let peers = Some(peers(&nodes.objects(), &context.config.node_name));
-        if let Some((network, wanted)) = network.as_ref().zip(peers.as_ref())
-            && peers != applied_peers
-        {
-            let outcome = network.set_peer_nodes(wanted.clone()).await;
-            context.problems.record(Problem::RoutesFailed, &outcome);
-            has_failed |= outcome.is_err();
-            applied_peers = peers.filter(|_| outcome.is_ok());
+        context.problems.record_pod_network(&set_up);
+        if self.network().is_some() {
+            self.sealing.cancel();
         }
-        tokio::select! {
-            changed = changes.changed() => if changed.is_err() { return },
-            _ = retry.tick(), if has_failed => {}
-            // A link loses its routes when it goes down, for example while the host is suspended.
-            _ = route_check.tick() => if let Some(network) = &network {
-                applied_peers.take_if(|peers| (has_ipv6 || !peers.is_empty()) && network.may_have_lost_routes());
-                match network.restore_forwarding() {
-                    Ok(false) => {}
-                    Ok(true) => tracing::warn!("Turned IP forwarding on again after another program had turned it off"),
-                    Err(error) => tracing::error!(%error, "Could not turn IP forwarding on, so pods are unreachable"),
-                }
-            },
+
+        let routed = self.route_to_peers().await;
+        let outcome = set_up.and(routed);
+        actor.record(&outcome);
+        if outcome.is_ok() {
+            actor.cancel_timer(&Message::Retry);
+        } else {
+            actor.at(self.next_retry, Message::Retry);
+        }
+    }
+}
+
+impl PodNetworkSync {
+    fn network(&self) -> Option<Arc<PodNetwork>> {
+        self.input.published.borrow().clone()
+    }
+
+    /// Starts or changes the pod network. The settings and the pod CIDRs come from one version of the Node, so no pod
+    /// gets an address under outdated settings.
+    async fn set_up(&mut self) -> Result<(), SetUpError> {
+        let context = &self.input.context;
+        let Some(node) = context.nodes.get("", &context.config.node_name) else {
+            return Ok(());
+        };
+        self.settings.receive(context, &node).await?;
+        let Some(wanted) = options(context, &node) else {
+            return Ok(());
+        };
+
+        let is_due = match self.network() {
+            Some(network) => network.options() != wanted,
+            None => encryption::is_safe(context),
+        };
+        if is_due {
+            // Two networks that are opened concurrently would overwrite each other's allocations.
+            let applying = uninterrupted::spawn(apply(self.input.clone(), wanted));
+            applying.await.map_err(PodNetworkError::from)??;
+            self.applied_peers = None;
+        }
+        Ok(())
+    }
+
+    async fn route_to_peers(&mut self) -> Result<(), SetUpError> {
+        let context = &self.input.context;
+        let wanted = peers(&context.nodes.objects(), &context.config.node_name);
+        let Some(network) = self.network().filter(|_| self.applied_peers.as_ref() != Some(&wanted)) else {
+            return Ok(());
+        };
+
+        let outcome = network.set_peer_nodes(wanted.clone()).await;
+        context.problems.record(Problem::RoutesFailed, &outcome);
+        self.applied_peers = outcome.is_ok().then_some(wanted);
+        outcome.map_err(SetUpError::Network)
+    }
+
+    fn check_routes(&mut self) {
+        let Some(network) = self.network() else {
+            return;
+        };
+        let has_ipv6 = self.input.context.addressing.pod_cidrs.get(Family::V6).is_some();
+        self.applied_peers
+            .take_if(|peers| (has_ipv6 || !peers.is_empty()) && network.may_have_lost_routes());
+
+        match network.restore_forwarding() {
+            Ok(false) => {}
+            Ok(true) => tracing::warn!("Turned IP forwarding on again after another program had turned it off"),
+            Err(error) => tracing::error!(%error, "Could not turn IP forwarding on, so pods are unreachable"),
         }
     }
 }
@@ -145,24 +238,15 @@ fn options(context: &NodeContext, node: &Node) -> Option<PodNetworkOptions> {
     Some(options)
 }
 
-/// Starts or changes the pod network, and returns it if it did. The settings and the pod CIDRs come from one version of
-/// the Node, so no pod gets an address under outdated settings.
-async fn set_up(context: &NodeContext, settings: &mut Follower) -> Result<Option<Arc<PodNetwork>>, SetUpError> {
-    let Some(node) = context.nodes.get("", &context.config.node_name) else {
-        return Ok(None);
+/// Opens or reconfigures the pod network, and publishes it.
+async fn apply(Input { context, published }: Input, wanted: PodNetworkOptions) -> Result<(), PodNetworkError> {
+    let current = published.borrow().clone();
+    let Some(network) = current else {
+        published.send_replace(Some(open(&context, wanted).await?));
+        return Ok(());
     };
-    settings.receive(context, &node).await?;
-    let Some(wanted) = options(context, &node) else {
-        return Ok(None);
-    };
-    let Some(network) = context.network.borrow().clone() else {
-        super::encryption::until_safe(context).await;
-        return Ok(Some(open(context, wanted).await?));
-    };
+
     let applied = network.options();
-    if applied == wanted {
-        return Ok(None);
-    }
     network.reconfigure(wanted.clone()).await?;
     for (previous, current) in applied
         .pod_cidrs()
@@ -176,7 +260,9 @@ async fn set_up(context: &NodeContext, settings: &mut Follower) -> Result<Option
             .events
             .node(&context.config.node_name, true, "PodCIDRChanged", message);
     }
-    Ok(Some(network))
+
+    published.send_replace(Some(network));
+    Ok(())
 }
 
 async fn open(context: &NodeContext, options: PodNetworkOptions) -> Result<Arc<PodNetwork>, PodNetworkError> {

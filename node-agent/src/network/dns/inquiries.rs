@@ -14,7 +14,7 @@ pub(crate) struct Inquiries {
     receiver: Mutex<mpsc::Receiver<Inquiry>>,
 }
 
-pub(super) struct Inquiry {
+pub(crate) struct Inquiry {
     pub(super) client: IpAddr,
     pub(super) period: Duration,
     pub(super) response: oneshot::Sender<Vec<Failure>>,

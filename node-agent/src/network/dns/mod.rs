@@ -18,17 +18,19 @@ use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::Pod;
 use nix::sys::socket::{getsockopt, sockopt};
 use rustix::process::{Pid, Signal};
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, timeout};
 use trierarch_client::Reflector;
 use trierarch_network::DnsServer;
 use trierarch_network::dns::server::{DnsError, Sockets};
 use trierarch_network::services::mixed::ServiceSnapshot;
+use trierarch_supervision::{self as supervision, Component, StartError};
 
 use self::channel::{Channel, SOCKET, Settings, Update};
 pub(crate) use self::inquiries::Inquiries;
 use self::inquiries::Inquiry;
 pub use self::process::run;
+use super::lent::Lent;
 use crate::context::NodeContext;
 use crate::node::problems::Problem;
 use crate::{helper_process, task};
@@ -44,10 +46,39 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// How long the process keeps running on a node without pods.
 const UNUSED_MAX: Duration = Duration::from_secs(60);
 
-/// Decides who serves DNS, and passes the zone on.
-struct Supervisor {
+/// Decides who serves DNS, and passes the zone on from its first change. Until then, the process of an earlier agent
+/// keeps its zone.
+pub(crate) struct Dns {
+    context: Arc<NodeContext>,
+    pods: Reflector<Pod>,
+    servers: Lent<Servers>,
+    /// The last time at which the node may have had pods.
+    last_used: Instant,
+    /// Whether the agent serves DNS and needs no process, so that no timer runs.
+    is_settled: bool,
+}
+
+#[derive(Clone)]
+pub(crate) struct Input {
+    context: Arc<NodeContext>,
+    pods: Reflector<Pod>,
+    servers: Arc<Mutex<Servers>>,
+}
+
+pub(crate) enum Message {
+    /// The zone has changed, a server has ended, or a check is due.
+    Sync,
+    /// The node may have got its first pod.
+    PodsChanged,
+    /// Another part of the agent asks for a pod's failed lookups.
+    ListFailures(Inquiry),
+}
+
+/// The sockets and their servers, which keep serving while the component restarts.
+struct Servers {
     settings: Settings,
     directory: PathBuf,
+    /// Its value is never marked as seen, so `has_changed` tells whether there has been a first zone.
     zone: watch::Receiver<Arc<ServiceSnapshot>>,
     sockets: Option<Sockets>,
     own_server: Option<DnsServer>,
@@ -66,43 +97,97 @@ struct Process {
     zone: Option<Arc<ServiceSnapshot>>,
 }
 
-/// Serves the zone from its first change on. Until then, the process of an earlier agent keeps its zone.
-pub(crate) async fn serve(
-    context: Arc<NodeContext>,
-    pods: Reflector<Pod>,
-    zone: watch::Receiver<Arc<ServiceSnapshot>>,
-) {
-    let (mut supervisor, mut pod_changes) = (Supervisor::new(&context, zone), pods.changes());
-    let (mut has_zone, mut last_used) = (false, Instant::now());
-    loop {
-        if supervisor.process.is_none() {
-            supervisor.connect(has_zone).await;
-        }
-        let (is_listed, has_pods) = (*pod_changes.borrow_and_update() > 0, !pods.objects().is_empty());
-        if has_pods || !is_listed {
-            last_used = Instant::now();
-        }
-        let needs_process = has_pods || (supervisor.process.is_some() && last_used.elapsed() < UNUSED_MAX);
-        if has_zone {
-            let outcome = supervisor.reconcile(needs_process).await;
-            context.problems.record(Problem::DnsFailed, &outcome);
-        } else if supervisor.process.is_none() {
-            // A closed port makes clients fail at once instead of waiting.
-            supervisor.sockets = None;
-        }
-        let has_process = supervisor.process.is_some();
-        let is_settled = supervisor.own_server.is_some() && !needs_process;
-        tokio::select! {
-            changed = supervisor.zone.changed() => if changed.is_err() { return } else { has_zone = true },
-            Ok(()) = pod_changes.changed(), if is_settled => {}
-            Some(inquiry) = context.dns_inquiries.next() => supervisor.respond(inquiry).await,
-            Some(()) = OptionFuture::from(supervisor.process.as_mut().map(|process| process.channel.closed())) => {
-                tracing::warn!("Lost the DNS process");
-                supervisor.process = None;
-            }
-            () = tokio::time::sleep(if has_process { CHECK_INTERVAL } else { RETRY_DELAY }), if !is_settled => {}
-        }
+impl Input {
+    pub(super) fn new(
+        context: Arc<NodeContext>,
+        pods: Reflector<Pod>,
+        zone: watch::Receiver<Arc<ServiceSnapshot>>,
+    ) -> Self {
+        let servers = Arc::new(Mutex::new(Servers::new(&context, zone)));
+        Self { context, pods, servers }
     }
+}
+
+impl Component for Dns {
+    type Input = Input;
+    type Message = Message;
+
+    async fn start(input: Input, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        let mut servers = Arc::clone(&input.servers).lock_owned().await;
+        // An earlier run may have ended in the middle of an exchange. A new connection begins with the whole zone.
+        servers.process = None;
+
+        actor.notify(Message::Sync);
+        actor.on_change(servers.zone.clone(), || Message::Sync);
+        actor.on_change(input.pods.changes(), || Message::PodsChanged);
+        actor.forward(futures::stream::unfold(Arc::clone(&input.context), next_inquiry));
+
+        Ok(Self {
+            context: input.context,
+            pods: input.pods,
+            servers: Lent::new(input.servers),
+            last_used: Instant::now(),
+            is_settled: false,
+        })
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        if matches!(message, Message::PodsChanged) && !self.is_settled {
+            return;
+        }
+
+        let mut servers = self.servers.reclaim().await;
+        if let Message::ListFailures(inquiry) = message {
+            servers.respond(inquiry).await;
+        }
+        self.sync(&mut servers, actor).await;
+
+        if self.is_settled {
+            actor.cancel_timer(&Message::Sync);
+        } else if servers.process.is_some() {
+            actor.after(CHECK_INTERVAL, Message::Sync);
+        } else {
+            actor.after(RETRY_DELAY, Message::Sync);
+        }
+
+        let scope = actor.scope();
+        self.servers.lend(servers, actor, async move |servers: &mut Servers| {
+            servers.wait_for_loss(&scope).await;
+            Message::Sync
+        });
+    }
+}
+
+impl Dns {
+    async fn sync(&mut self, servers: &mut Servers, actor: &supervision::Context<Message>) {
+        // The sender is gone only while the agent stops.
+        let has_zone = servers.zone.has_changed().unwrap_or(false);
+        if servers.process.is_none() {
+            servers.connect(has_zone).await;
+        }
+
+        let is_listed = *self.pods.changes().borrow() > 0;
+        let has_pods = !self.pods.objects().is_empty();
+        if has_pods || !is_listed {
+            self.last_used = Instant::now();
+        }
+        let needs_process = has_pods || (servers.process.is_some() && self.last_used.elapsed() < UNUSED_MAX);
+
+        if has_zone {
+            let outcome = servers.reconcile(needs_process).await;
+            self.context.problems.record(Problem::DnsFailed, &outcome);
+            actor.record(&outcome);
+        } else if servers.process.is_none() {
+            // A closed port makes clients fail at once instead of waiting.
+            servers.sockets = None;
+        }
+        self.is_settled = servers.own_server.is_some() && !needs_process;
+    }
+}
+
+async fn next_inquiry(context: Arc<NodeContext>) -> Option<(Message, Arc<NodeContext>)> {
+    let inquiry = context.dns_inquiries.next().await?;
+    Some((Message::ListFailures(inquiry), context))
 }
 
 /// Kills the DNS process of a stopped agent, if there is one, and waits until it has closed its sockets.
@@ -115,7 +200,7 @@ pub fn stop(data_dir: &Path) {
     }
 }
 
-impl Supervisor {
+impl Servers {
     fn new(context: &NodeContext, zone: watch::Receiver<Arc<ServiceSnapshot>>) -> Self {
         let config = &context.config;
         Self {
@@ -133,6 +218,21 @@ impl Supervisor {
             process: None,
             next_start: Instant::now(),
             has_start_failed: false,
+        }
+    }
+
+    /// Waits until a server has ended, and forgets it. The end of the agent's own server is a crash of the component.
+    async fn wait_for_loss(&mut self, scope: &supervision::Scope) {
+        tokio::select! {
+            Some(()) = OptionFuture::from(self.process.as_mut().map(|process| process.channel.closed())) => {
+                tracing::warn!("Lost the DNS process");
+                self.process = None;
+            }
+            Some(()) = OptionFuture::from(self.own_server.as_mut().map(DnsServer::failed)) => {
+                self.own_server = None;
+                scope.exit(&"a listener of the DNS server has ended");
+            }
+            else => std::future::pending().await,
         }
     }
 

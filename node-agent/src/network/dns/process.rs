@@ -40,7 +40,7 @@ struct Control {
 /// # Errors
 /// Returns an error if the agent's messages cannot be read, or the control socket cannot be created.
 pub fn run(directory: &Path) -> io::Result<()> {
-    crate::threads::runtime()?.block_on(async {
+    trierarch_supervision::runtime()?.block_on(async {
         let mut starter = Channel::from_std(io::stdin().as_fd().try_clone_to_owned()?.into())?;
         let (sockets, settings) = starter.receive_greeting().await?;
         let settings = settings.ok_or(io::ErrorKind::InvalidData)?;

@@ -10,12 +10,12 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Node;
 use serde_json::{Value, json};
-use tokio::time::Instant;
 use trierarch_api::cluster_network::{
     ClusterNetwork, RETIRED_KEY_ANNOTATION, SETTINGS_ANNOTATION, WIREGUARD_ANNOTATION,
 };
 use trierarch_client::PatchKind;
 use trierarch_network::wireguard::{self, Config, Member, PublicKey};
+use trierarch_supervision::{self as supervision, Component, StartError};
 
 use self::worker::Worker;
 use crate::context::NodeContext;
@@ -27,6 +27,21 @@ use crate::task;
 const PUBLISH_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
+/// Maintains the tunnel, which stays when the component or the agent ends.
+pub(crate) struct WireGuard {
+    context: Arc<NodeContext>,
+    config: Config,
+    /// The lock lends the worker to the blocking pool.
+    worker: Arc<parking_lot::Mutex<Worker>>,
+    /// Whether any part of a tunnel, or its published key, may exist.
+    is_installed: bool,
+}
+
+pub(crate) enum Message {
+    /// A Node has changed, or a repair or a retry is due.
+    Sync,
+}
+
 /// Returns whether this machine could encrypt.
 pub(super) async fn is_available() -> bool {
     task::spawn_blocking(|| wireguard::is_available(wireguard::userspace_program().as_deref()))
@@ -34,10 +49,16 @@ pub(super) async fn is_available() -> bool {
         .unwrap_or(false)
 }
 
-/// Completes when pods and Service rules can be set up without sending clear text that should be encrypted.
+/// Returns whether pods and Service rules can be set up without sending clear text that should be encrypted.
+pub(super) fn is_safe(context: &NodeContext) -> bool {
+    !is_wanted(context) || *context.is_sealed.borrow()
+}
+
+/// Waits until [`is_safe`] holds.
 pub(super) async fn until_safe(context: &NodeContext) {
-    let (mut nodes, mut sealed) = (context.nodes.changes(), context.is_sealed.subscribe());
-    while is_wanted(context) && !*sealed.borrow_and_update() {
+    let mut nodes = context.nodes.changes();
+    let mut sealed = context.is_sealed.subscribe();
+    while !is_safe(context) {
         tokio::select! {
             Ok(()) = nodes.changed() => {}
             _ = sealed.changed() => {}
@@ -45,72 +66,106 @@ pub(super) async fn until_safe(context: &NodeContext) {
     }
 }
 
-/// Runs for as long as the agent does. The tunnel stays when it exits.
-pub(crate) async fn maintain(context: Arc<NodeContext>) {
-    let mut changes = context.nodes.changes();
-    let (must_seal, mut config) = (is_wanted(&context), own_config(&context));
-    let initial = config.clone();
-    let start = task::spawn_blocking(move || {
-        (
-            if must_seal { wireguard::seal(&initial) } else { Ok(()) },
-            wireguard::is_installed(),
-        )
-    });
-    let Ok((sealed, mut is_installed)) = start.await else {
-        return;
-    };
-    context.problems.record(Problem::EncryptionFailed, &sealed);
-    let worker = Arc::new(parking_lot::Mutex::new(Worker::new(Arc::clone(&context))));
-    loop {
-        let (node, is_on, mut next) = (own_node(&context), is_wanted(&context), None);
-        // A Node gets its settings together with its pod CIDRs.
-        let must_remove = |node: &Node| {
-            (is_installed || annotation(node, WIREGUARD_ANNOTATION).is_some())
-                && addresses::pod_cidrs(node).next().is_some()
+impl Component for WireGuard {
+    type Input = Arc<NodeContext>;
+    type Message = Message;
+
+    async fn start(context: Arc<NodeContext>, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        let must_seal = is_wanted(&context);
+        let config = own_config(&context);
+        let initial = config.clone();
+        let prepare = move || {
+            let sealed = if must_seal { wireguard::seal(&initial) } else { Ok(()) };
+            (sealed, wireguard::is_installed())
         };
-        if let Some(node) = node.filter(|node| is_on || must_remove(node)) {
-            add_members(&context, &node, &mut config);
-            let (worker, config, retired) = (Arc::clone(&worker), config.clone(), key(&node, RETIRED_KEY_ANNOTATION));
-            if is_on {
-                is_installed = true;
-                next = Some(turn_on(&context, &node, worker, config, retired).await);
-            } else {
-                let removed = task::spawn_blocking(move || worker.lock().turn_off(&config)).await;
-                is_installed = !removed.unwrap_or(false) || publish(&context, &node, None).await.is_err();
-                next = is_installed.then(|| Instant::now() + RETRY_INTERVAL);
-            }
+        let (sealed, is_installed) = task::spawn_blocking(prepare).await?;
+        // A success does not end the problem that an earlier run had with the tunnel.
+        if sealed.is_err() {
+            context.problems.record(Problem::EncryptionFailed, &sealed);
         }
-        tokio::select! {
-            changed = changes.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep_until(next.unwrap_or_else(Instant::now)), if next.is_some() => {}
+
+        actor.notify(Message::Sync);
+        actor.on_change(context.nodes.changes(), || Message::Sync);
+        Ok(Self {
+            worker: Arc::new(parking_lot::Mutex::new(Worker::new(Arc::clone(&context)))),
+            context,
+            config,
+            is_installed,
+        })
+    }
+
+    async fn handle(&mut self, Message::Sync: Message, actor: &supervision::Context<Message>) {
+        actor.cancel_timer(&Message::Sync);
+        let node = own_node(&self.context);
+        let is_on = is_wanted(&self.context);
+        let Some(node) = node.filter(|node| is_on || self.must_remove(node)) else {
+            actor.succeeded();
+            return;
+        };
+
+        add_members(&self.context, &node, &mut self.config);
+        if is_on {
+            self.turn_on(&node, actor).await;
+        } else {
+            self.turn_off(&node, actor).await;
         }
     }
 }
 
-/// Applies the configuration, reports the problems, and returns when this is due again.
-async fn turn_on(
-    context: &NodeContext,
-    node: &Node,
-    worker: Arc<parking_lot::Mutex<Worker>>,
-    config: Config,
-    retired: Option<PublicKey>,
-) -> Instant {
-    let conflict = address_conflict(&config);
-    let Ok(pass) = task::spawn_blocking(move || worker.lock().apply(config, retired)).await else {
-        return Instant::now() + RETRY_INTERVAL;
-    };
-    let mut key_error = match pass.unpublished {
-        Ok(Some(key)) if pass.applied.is_ok() => publish(context, node, Some(key)).await.err(),
-        outcome => outcome.err().map(|error| problems::with_sources(&error)),
-    };
-    let failure = pass.applied.err().map(|error| problems::with_sources(&error));
-    // A rotation that fails leaves the node with a key that works.
-    let failure = failure.or(key_error.take_if(|_| !pass.has_published_key));
-    context.problems.set(Problem::EncryptionFailed, failure);
-    context
-        .problems
-        .set(Problem::EncryptionImpaired, key_error.or(conflict));
-    pass.next
+impl WireGuard {
+    fn must_remove(&self, node: &Node) -> bool {
+        // A Node gets its settings together with its pod CIDRs.
+        (self.is_installed || annotation(node, WIREGUARD_ANNOTATION).is_some())
+            && addresses::pod_cidrs(node).next().is_some()
+    }
+
+    /// Applies the configuration, reports the problems, and sets the timer for the next pass.
+    async fn turn_on(&mut self, node: &Node, actor: &supervision::Context<Message>) {
+        self.is_installed = true;
+        let worker = Arc::clone(&self.worker);
+        let config = self.config.clone();
+        let retired = key(node, RETIRED_KEY_ANNOTATION);
+        let pass = match task::spawn_blocking(move || worker.lock().apply(config, retired)).await {
+            Ok(pass) => pass,
+            Err(panic) => {
+                actor.failed(&panic);
+                actor.after(RETRY_INTERVAL, Message::Sync);
+                return;
+            }
+        };
+
+        let context = &self.context;
+        let mut key_error = match pass.unpublished {
+            Ok(Some(key)) if pass.applied.is_ok() => publish(context, node, Some(key)).await.err(),
+            outcome => outcome.err().map(|error| problems::with_sources(&error)),
+        };
+        let failure = pass.applied.err().map(|error| problems::with_sources(&error));
+        // A rotation that fails leaves the node with a key that works.
+        let failure = failure.or(key_error.take_if(|_| !pass.has_published_key));
+        match &failure {
+            Some(failure) => actor.note_error(failure),
+            None => actor.succeeded(),
+        }
+
+        let impairment = key_error.or_else(|| address_conflict(&self.config));
+        context.problems.set(Problem::EncryptionFailed, failure);
+        context.problems.set(Problem::EncryptionImpaired, impairment);
+        actor.at(pass.next, Message::Sync);
+    }
+
+    async fn turn_off(&mut self, node: &Node, actor: &supervision::Context<Message>) {
+        let worker = Arc::clone(&self.worker);
+        let config = self.config.clone();
+        let removed = task::spawn_blocking(move || worker.lock().turn_off(&config)).await;
+        self.is_installed = !removed.unwrap_or(false) || publish(&self.context, node, None).await.is_err();
+
+        if self.is_installed {
+            actor.note_error(&"cannot remove the tunnel or withdraw its key");
+            actor.after(RETRY_INTERVAL, Message::Sync);
+        } else {
+            actor.succeeded();
+        }
+    }
 }
 
 async fn publish(context: &NodeContext, node: &Node, key: Option<PublicKey>) -> Result<(), String> {
@@ -132,7 +187,7 @@ async fn publish(context: &NodeContext, node: &Node, key: Option<PublicKey>) -> 
     }
 }
 
-/// Reads the Node itself, because the task that follows the settings may be waiting in [`until_safe`].
+/// Reads the Node itself, because the component that follows the settings may not have seen its latest version.
 fn is_wanted(context: &NodeContext) -> bool {
     let stored = |node: Arc<Node>| serde_json::from_str::<ClusterNetwork>(annotation(&node, SETTINGS_ANNOTATION)?).ok();
     own_node(context)

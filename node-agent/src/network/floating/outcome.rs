@@ -1,4 +1,4 @@
-//! What the task that updates the Service rules reports to the tasks that depend on them.
+//! What the component that updates the Service rules reports to the components that depend on them.
 
 use super::plan::Owners;
 

@@ -8,12 +8,13 @@ use futures::StreamExt as _;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tokio::sync::{Notify, watch};
-use tokio_util::task::AbortOnDropHandle;
 use trierarch_api::json::at;
 use trierarch_client::reflector::Reflected;
 use trierarch_client::{Client, Error, WatchEvent};
 use trierarch_gateway::{BACKEND_TLS_POLICIES, GROUP, Name};
 use trierarch_primitives::backoff;
+
+use crate::task::Task;
 
 /// In order of preference.
 const VERSIONS: [&str; 4] = ["v1", "v1beta1", "v1alpha3", "v1alpha2"];
@@ -31,7 +32,7 @@ enum State {
 
 pub(super) struct Collection {
     shared: Arc<Shared>,
-    _task: AbortOnDropHandle<()>,
+    _task: Task,
 }
 
 #[derive(Default)]
@@ -49,7 +50,7 @@ impl Collection {
             plural: plural.to_owned(),
             ..Shared::default()
         });
-        let _task = AbortOnDropHandle::new(tokio::spawn(Arc::clone(&shared).run(client)));
+        let _task = Task::spawn(Arc::clone(&shared).run(client));
         Self { shared, _task }
     }
 

@@ -2,7 +2,8 @@
 //!
 //! [`redirect`] sends the connections for a Gateway's Service to the node's proxy. While such a Service exists, a task
 //! ([`resolver`]) watches the objects and turns them into a [`Plan`], which has neither endpoints nor addresses. The
-//! loop that updates the proxy adds the latest plan to its table ([`merge`]), and does not wait for the task.
+//! component that updates the proxy adds the latest plan to its table ([`merge`]), and does not wait for the task.
+//! A panic of the task or of one of its collections is a crash of that component.
 
 mod collection;
 mod convert;

@@ -10,7 +10,6 @@ use k8s_openapi::api::core::v1::Service;
 use serde_json::{Value, json};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
 use trierarch_client::reflector::Reflected;
 use trierarch_client::{Client, Reflector};
 use trierarch_gateway::{CLASS_NAME, Lookup, Name, Objects, RESOURCES};
@@ -20,6 +19,7 @@ use super::merge::Loaded;
 use super::plan::{Key, Plan};
 use crate::changes;
 use crate::network::ingress::secrets::{ConfigMaps, Secrets};
+use crate::task::Task;
 
 /// How long a restarted agent leaves the proxy's table alone for lists that fail although a master responds.
 const START_TIMEOUT_SECONDS: u32 = 20;
@@ -31,10 +31,10 @@ const RESOLVE_PAUSE_MIN: Duration = Duration::from_millis(20);
 pub(crate) struct Resolver {
     /// `None` until everything has been listed.
     pub(crate) loaded: watch::Receiver<Option<Arc<Loaded>>>,
-    _task: AbortOnDropHandle<()>,
+    _task: Task,
 }
 
-struct Task {
+struct Watches {
     client: Client,
     collections: [Collection; 7],
     namespaces: Reflector<Value>,
@@ -56,7 +56,7 @@ pub(crate) struct Cluster {
 impl Resolver {
     pub(crate) fn start(client: &Client, services: Reflector<Service>) -> Self {
         let (sender, loaded) = watch::channel(None);
-        let task = Task {
+        let watches = Watches {
             client: client.clone(),
             collections: RESOURCES.map(|kind| Collection::start(client.clone(), &kind.resource)),
             namespaces: Reflector::start(client.clone(), "/api/v1/namespaces?outline=true"),
@@ -65,12 +65,12 @@ impl Resolver {
             config_maps: ConfigMaps::default(),
             loaded: sender,
         };
-        let _task = AbortOnDropHandle::new(tokio::spawn(task.run()));
+        let _task = Task::spawn(watches.run());
         Self { loaded, _task }
     }
 }
 
-impl Task {
+impl Watches {
     async fn run(mut self) {
         if !self.completes_within(START_TIMEOUT_SECONDS, self.listed()).await {
             tracing::warn!("Could not list the Gateway API objects; no Gateway is served until that succeeds");

@@ -15,7 +15,7 @@ use futures::future::OptionFuture;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::net::UnixStream;
-use tokio::sync::watch;
+use tokio::sync::{OwnedMutexGuard, watch};
 use trierarch_api::ingress::Assignment;
 use trierarch_api::json::{at, has};
 use trierarch_client::Reflector;
@@ -27,7 +27,7 @@ use trierarch_network::{Family, ServiceKey};
 
 pub(crate) use self::live_objects::live_objects;
 use self::secrets::Secrets;
-use self::warnings::Warnings;
+pub(super) use self::warnings::Warnings;
 use super::gateway::{Frontends, Loaded, Resolver};
 use crate::changes;
 use crate::context::NodeContext;
@@ -53,11 +53,12 @@ pub(crate) struct IngressSync {
     extensions: Extensions,
     /// The Services on which the configuration depends, while the proxy has it and no other input has changed.
     used_services: Option<BTreeSet<ServiceKey>>,
-    warnings: Warnings,
+    /// They outlive a restart, so that no Event is repeated.
+    warnings: OwnedMutexGuard<Warnings>,
 }
 
 impl IngressSync {
-    pub(crate) fn new(context: Arc<NodeContext>) -> Self {
+    pub(crate) fn new(context: Arc<NodeContext>, warnings: OwnedMutexGuard<Warnings>) -> Self {
         let ingresses = Reflector::start(
             context.client().clone(),
             "/apis/networking.k8s.io/v1/ingresses?outline=true",
@@ -73,7 +74,7 @@ impl IngressSync {
             last_sent: None,
             extensions: Extensions::default(),
             used_services: None,
-            warnings: Warnings::default(),
+            warnings,
         }
     }
 

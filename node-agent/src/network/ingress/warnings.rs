@@ -18,7 +18,7 @@ const PROBLEM_CHARS_MAX: usize = 512;
 const PATTERNS_CHECKED_MAX: usize = 500;
 
 #[derive(Default)]
-pub(super) struct Warnings {
+pub(crate) struct Warnings {
     /// The problem of each regular expression in use, so that it is compiled only once.
     patterns: BTreeMap<String, Option<String>>,
     /// The warnings that have been reported, as pairs of uid and message.

@@ -7,36 +7,30 @@ mod monitor;
 
 use std::sync::Arc;
 
-use tokio::sync::watch;
 use trierarch_network::services::mixed::ServiceSnapshot;
 use trierarch_network::{Family, hold};
 
 use self::marked::Applied;
 pub(crate) use self::marked::{Marked, TargetPort, target_ports};
+pub(crate) use self::monitor::{Channels, Input, Monitor};
 use crate::context::NodeContext;
-use crate::task::{self, Task};
+use crate::task;
 
 pub(super) struct ScaleToZero {
     families: Vec<Family>,
     /// The kernel's table, if it is known.
     table: Option<hold::MixedTable>,
     prepared: Applied,
-    applied: watch::Sender<Applied>,
-    /// The revisions of the closed Services that the leader did not open in time.
-    reopened: watch::Receiver<Vec<u64>>,
-    _monitor: Task,
+    monitor: Channels,
 }
 
 impl ScaleToZero {
-    pub(super) fn start(context: Arc<NodeContext>) -> Self {
-        let (applied, reopened) = (watch::Sender::default(), watch::Sender::default());
+    pub(super) fn new(context: &NodeContext, monitor: Channels) -> Self {
         Self {
             families: context.addressing.node_families(),
             table: None,
             prepared: Applied::default(),
-            reopened: reopened.subscribe(),
-            _monitor: Task::spawn(monitor::run(context, applied.subscribe(), reopened)),
-            applied,
+            monitor,
         }
     }
 
@@ -51,7 +45,7 @@ impl ScaleToZero {
         if self.table.as_ref() != Some(&table) {
             self.load(table).await;
         }
-        self.prepared = marked.restrict(&self.reopened.borrow_and_update(), self.table.is_some(), proxy, rules);
+        self.prepared = marked.restrict(&self.monitor.reopened.borrow(), self.table.is_some(), proxy, rules);
     }
 
     async fn load(&mut self, table: hold::MixedTable) {
@@ -71,28 +65,21 @@ impl ScaleToZero {
             self.load(table).await;
             self.prepared.table.clone_from(&self.table);
         }
-        if *self.applied.borrow() != self.prepared {
-            self.applied.send_replace(self.prepared.clone());
+        if *self.monitor.applied.borrow() != self.prepared {
+            self.monitor.applied.send_replace(self.prepared.clone());
         }
     }
 
     /// Makes the monitor connect to the proxy again, which may have been started or replaced. It would otherwise not
     /// learn of the requests that the new proxy holds.
     pub(super) fn proxy_updated(&self) {
-        self.applied.send_if_modified(|applied| !applied.services.is_empty());
+        self.monitor
+            .applied
+            .send_if_modified(|applied| !applied.services.is_empty());
     }
 
     /// Returns whether the table could not be loaded yet.
     pub(super) fn must_retry(&self) -> bool {
         self.table.is_none()
-    }
-
-    /// Returns when [`Self::prepare`] must be called although no Service has changed.
-    pub(super) async fn changed(&mut self) {
-        tokio::select! {
-            Ok(()) = self.reopened.changed() => {}
-            () = tokio::time::sleep(std::time::Duration::from_secs(10)), if self.table.is_none() => {}
-            else => std::future::pending().await,
-        }
     }
 }

@@ -9,14 +9,16 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, BufReader};
 use tokio::net::UnixStream;
-use tokio::sync::watch;
+use tokio::sync::{Mutex, watch};
 use tokio::time::{sleep, timeout};
 use trierarch_network::hold;
+use trierarch_supervision::{self as supervision, Component, StartError};
 
-use super::ledger::{Ledger, ProxyUse};
+use super::ledger::{Ledger, Outcome, ProxyUse};
 use super::marked::Applied;
 use crate::context::NodeContext;
 use crate::fence::uptime;
+use crate::network::lent::Lent;
 use crate::{helper_process, task};
 
 const PROXY_TIMEOUT: Duration = Duration::from_secs(1);
@@ -26,92 +28,216 @@ const ROUND_PAUSE: Duration = Duration::from_millis(5);
 /// The shortest pause between two reads of the conntrack table.
 const CHECK_PAUSE: Duration = Duration::from_millis(200);
 
-pub(super) async fn run(
+/// Reports the use of the marked Services, and releases their held packets.
+pub(crate) struct Monitor {
+    input: Input,
+    observer: Lent<Observer>,
+    /// The earliest time for the next read of the conntrack table.
+    next_check: Duration,
+    wake_at: Option<Duration>,
+}
+
+/// The channels between the monitor and the component that updates the Service rules.
+#[derive(Clone, Default)]
+pub(crate) struct Channels {
+    pub(super) applied: watch::Sender<Applied>,
+    /// The revisions of the closed Services that the leader did not open in time.
+    pub(super) reopened: watch::Sender<Vec<u64>>,
+}
+
+#[derive(Clone)]
+pub(crate) struct Input {
     context: Arc<NodeContext>,
-    mut applied: watch::Receiver<Applied>,
     reopened: watch::Sender<Vec<u64>>,
-) {
-    let socket = context
-        .config
-        .data_dir
-        .join("memory")
-        .join(trierarch_ingress::DEMAND_SOCKET);
-    let (mut ledger, mut next_check, mut wake_at) = (Ledger::default(), Duration::ZERO, None::<Duration>);
-    let (mut events, mut proxy) = (None::<hold::EventsOf<IpAddr>>, None::<UnixStream>);
-    loop {
-        let mut packets = Vec::new();
-        let is_change = tokio::select! {
-            biased;
-            changed = applied.changed() => if changed.is_ok() { true } else { return },
-            Some(_) = OptionFuture::from(proxy.as_mut().map(|proxy| proxy.read_u8())) => true,
-            Some(()) = OptionFuture::from(wake_at.map(|time| sleep(time.saturating_sub(uptime())))) => true,
-            Some(received) = OptionFuture::from(events.as_ref().map(hold::EventsOf::receive)) => {
-                packets = received;
-                false
-            }
+    observer: Arc<Mutex<Observer>>,
+}
+
+/// One job sends both messages. Otherwise a check could overtake packets in the mailbox, and find their Service idle.
+pub(crate) enum Message {
+    /// The rules or the proxy's report have changed, or a deadline has passed.
+    Refresh,
+    /// The kernel has reported packets for marked Services.
+    PacketsReceived(Vec<hold::EventOf<IpAddr>>),
+}
+
+/// It outlives a restart, so that the held packets stay and the kernel queues its events meanwhile.
+struct Observer {
+    ledger: Ledger,
+    applied: watch::Receiver<Applied>,
+    events: Option<hold::EventsOf<IpAddr>>,
+    proxy: Option<UnixStream>,
+}
+
+impl Channels {
+    /// Returns a receiver that is notified when the rules must be prepared again although no Service has changed.
+    pub(crate) fn reopenings(&self) -> watch::Receiver<Vec<u64>> {
+        self.reopened.subscribe()
+    }
+}
+
+impl Input {
+    pub(crate) fn new(context: Arc<NodeContext>, channels: &Channels) -> Self {
+        let observer = Observer {
+            ledger: Ledger::default(),
+            applied: channels.applied.subscribe(),
+            events: None,
+            proxy: None,
         };
-        let (mut proxy_use, mut has_failed) = (None, false);
-        let check_at = |ledger: &Ledger, next_check| ledger.check_at().map(|time| time.max(next_check));
-        if is_change || wake_at.is_some_and(|time| time <= uptime()) {
-            ledger.apply(applied.borrow_and_update().clone(), uptime());
-            proxy = None;
-            if ledger.applied.services.is_empty() {
-                events = None;
-            } else {
-                let warn = |error: &io::Error| tracing::warn!(%error, "Could not observe Services that scale to zero");
-                events = events.or_else(|| hold::EventsOf::open().inspect_err(warn).ok());
-                packets.extend(events.iter().flat_map(hold::EventsOf::pending));
-                proxy_use = timeout(PROXY_TIMEOUT, read_proxy(&socket, &mut proxy))
-                    .await
-                    .ok()
-                    .and_then(Result::ok);
-                has_failed = proxy_use.is_none();
+        Self {
+            context,
+            reopened: channels.reopened.clone(),
+            observer: Arc::new(Mutex::new(observer)),
+        }
+    }
+}
+
+impl Component for Monitor {
+    type Input = Input;
+    type Message = Message;
+
+    async fn start(input: Input, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        actor.notify(Message::Refresh);
+        Ok(Self {
+            observer: Lent::new(Arc::clone(&input.observer)),
+            input,
+            next_check: Duration::ZERO,
+            wake_at: None,
+        })
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        let mut observer = self.observer.reclaim().await;
+        let (is_refresh, mut packets) = match message {
+            Message::Refresh => (true, Vec::new()),
+            Message::PacketsReceived(packets) => (false, packets),
+        };
+
+        let mut proxy_use = None;
+        let mut has_failed = false;
+        if is_refresh || self.wake_at.is_some_and(|time| time <= uptime()) {
+            match observer.refresh(&self.input.context, &mut packets).await {
+                Ok(report) => proxy_use = report,
+                Err(error) => {
+                    actor.note_error(&error);
+                    has_failed = true;
+                }
             }
         }
+
         let now = uptime();
-        ledger.record_packets(packets, now);
-        if events.is_none() || ledger.applied.table.is_none() {
-            ledger.assume_use(now);
+        observer.ledger.record_packets(packets, now);
+        if observer.events.is_none() || observer.ledger.applied.table.is_none() {
+            observer.ledger.assume_use(now);
         }
         if let Some(proxy_use) = &proxy_use {
-            ledger.record_proxy(proxy_use, now);
-            if check_at(&ledger, next_check).is_some_and(|time| time <= now) {
-                let families = context.addressing.node_families();
-                match task::spawn_blocking(move || hold::connected_of(families))
-                    .await
-                    .unwrap_or_else(|error| Err(error.into()))
-                {
-                    Ok(connected) => ledger.check(&connected, proxy_use, now),
-                    Err(error) => {
-                        tracing::warn!(%error, "Could not list the open connections");
-                        ledger.assume_use(now);
-                    }
-                }
-                // A large table is read less often.
-                next_check = uptime() + ((uptime() - now) * 10).clamp(CHECK_PAUSE, CHECK_PAUSE * 25);
+            observer.ledger.record_proxy(proxy_use, now);
+            self.check_if_due(&mut observer.ledger, proxy_use, now).await;
+        }
+
+        let outcome = observer.ledger.settle(now);
+        let expires_at = outcome.expires_at;
+        self.carry_out(outcome).await;
+        if !has_failed {
+            actor.succeeded();
+        }
+
+        let retry_at = has_failed.then_some(now + RETRY_DELAY);
+        self.next_check = self.next_check.max(retry_at.unwrap_or_default());
+        let pending = self.wake_at.filter(|time| !is_refresh && *time > now);
+        let deadlines = [expires_at, self.check_at(&observer.ledger), retry_at, pending];
+        let wake_at = deadlines.into_iter().flatten().min();
+        self.wake_at = wake_at;
+        self.observer
+            .lend(observer, actor, async move |observer: &mut Observer| {
+                observer.next_message(wake_at).await
+            });
+    }
+}
+
+impl Monitor {
+    fn check_at(&self, ledger: &Ledger) -> Option<Duration> {
+        ledger.check_at().map(|time| time.max(self.next_check))
+    }
+
+    /// Finds the Services that have no open connection.
+    async fn check_if_due(&mut self, ledger: &mut Ledger, proxy_use: &ProxyUse, now: Duration) {
+        if self.check_at(ledger).is_none_or(|time| time > now) {
+            return;
+        }
+
+        let families = self.input.context.addressing.node_families();
+        let listed = task::spawn_blocking(move || hold::connected_of(families)).await;
+        match listed.unwrap_or_else(|error| Err(error.into())) {
+            Ok(connected) => ledger.check(&connected, proxy_use, now),
+            Err(error) => {
+                tracing::warn!(%error, "Could not list the open connections");
+                ledger.assume_use(now);
             }
         }
-        let outcome = ledger.settle(now);
-        if *context.pings.service_use.borrow() != outcome.report {
-            context.pings.service_use.send_replace(outcome.report);
-            context.pings.renewal_requested.notify_one();
+
+        // A large table is read less often.
+        self.next_check = uptime() + ((uptime() - now) * 10).clamp(CHECK_PAUSE, CHECK_PAUSE * 25);
+    }
+
+    async fn carry_out(&self, outcome: Outcome) {
+        let pings = &self.input.context.pings;
+        if *pings.service_use.borrow() != outcome.report {
+            pings.service_use.send_replace(outcome.report);
+            pings.renewal_requested.notify_one();
         }
-        if *reopened.borrow() != outcome.reopened {
-            reopened.send_replace(outcome.reopened);
+        if *self.input.reopened.borrow() != outcome.reopened {
+            self.input.reopened.send_replace(outcome.reopened);
         }
         if !outcome.released.is_empty()
             && let Ok(Err(error)) = task::spawn_blocking(move || hold::release_of(&outcome.released)).await
         {
             tracing::warn!(%error, "Could not release held packets");
         }
-        let retry_at = has_failed.then_some(now + RETRY_DELAY);
-        next_check = next_check.max(retry_at.unwrap_or_default());
-        let pending = wake_at.filter(|time| !is_change && *time > now);
-        wake_at = [outcome.expires_at, check_at(&ledger, next_check), retry_at, pending]
-            .into_iter()
-            .flatten()
-            .min();
+    }
+}
+
+impl Observer {
+    /// Reads the marked Services. If there are any, adds pending events to `packets` and returns the proxy's report.
+    async fn refresh(
+        &mut self,
+        context: &NodeContext,
+        packets: &mut Vec<hold::EventOf<IpAddr>>,
+    ) -> io::Result<Option<ProxyUse>> {
+        self.ledger.apply(self.applied.borrow_and_update().clone(), uptime());
+        self.proxy = None;
+        if self.ledger.applied.services.is_empty() {
+            self.events = None;
+            return Ok(None);
+        }
+
+        if self.events.is_none() {
+            let warn = |error: &io::Error| tracing::warn!(%error, "Could not observe Services that scale to zero");
+            self.events = hold::EventsOf::open().inspect_err(warn).ok();
+        }
+        packets.extend(self.events.iter().flat_map(hold::EventsOf::pending));
+
+        let socket = context
+            .config
+            .data_dir
+            .join("memory")
+            .join(trierarch_ingress::DEMAND_SOCKET);
+        timeout(PROXY_TIMEOUT, read_proxy(&socket, &mut self.proxy))
+            .await?
+            .map(Some)
+    }
+
+    async fn next_message(&mut self, wake_at: Option<Duration>) -> Message {
         sleep(ROUND_PAUSE).await;
+        tokio::select! {
+            biased;
+            Ok(()) = self.applied.changed() => Message::Refresh,
+            Some(_) = OptionFuture::from(self.proxy.as_mut().map(|proxy| proxy.read_u8())) => Message::Refresh,
+            Some(()) = OptionFuture::from(wake_at.map(|time| sleep(time.saturating_sub(uptime())))) => Message::Refresh,
+            Some(packets) = OptionFuture::from(self.events.as_ref().map(hold::EventsOf::receive)) => {
+                Message::PacketsReceived(packets)
+            }
+            else => std::future::pending().await,
+        }
     }
 }
 
