@@ -14,6 +14,22 @@ pub(crate) mod recover {
     pub use crate::recover::inspect as look;
 }
 
+pub(crate) mod restore {
+    use std::path::Path;
+
+    use crate::backup::{BackupError, BackupHeader};
+
+    #[deprecated = "use `restore_with`"]
+    pub fn restore(
+        path: &Path,
+        store_dir: &Path,
+        cluster_id: &str,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> Result<BackupHeader, BackupError> {
+        crate::restore::restore_with(path, store_dir, cluster_id, progress, &mut |_| Ok(Vec::new()))
+    }
+}
+
 impl crate::experiment::FaultKind {
     #[deprecated = "renamed to `affects_messages`"]
     pub const fn is_of_messages(self) -> bool {

@@ -118,7 +118,13 @@ impl PendingBackup {
         let mut member = Member::new(id, &root, machine, network, recorder.clone(), world.plan.clone());
         let store_dir = member.directory();
         std::fs::create_dir_all(store_dir.parent().context("the store directory has no parent")?)?;
-        let restored = restore::restore(&self.path, &store_dir, crate::member::CLUSTER, &mut |_, _| {});
+        let restored = restore::restore_with(
+            &self.path,
+            &store_dir,
+            crate::member::CLUSTER,
+            &mut |_, _| {},
+            &mut |_| Ok(Vec::new()),
+        );
         restored.with_context(|| format!("backup {} cannot be restored", self.request_id))?;
         member.start()?;
         let (state_digest, next) = read_and_write(&mut member, &recorder, write)?;

@@ -6,6 +6,7 @@ use std::{fs, io};
 
 use crate::backup::{self, BackupError, BackupHeader};
 use crate::command::{Cause, Command, Durability, Op, Txn, TxnId};
+pub use crate::deprecated::restore::*;
 use crate::log::LogStore;
 use crate::records::{
     self, EntryRecord, LogIdRecord, LogOwner, MemberRecord, MembershipRecord, PayloadRecord, StoredMembershipRecord,
@@ -24,23 +25,12 @@ const OPS_PER_ENTRY: usize = 1000;
 /// was taken from. All objects keep their revisions, at least [`REVISIONS_SKIPPED`] revisions are skipped, and
 /// watches from earlier revisions must restart.
 ///
-/// # Errors
-/// Returns a [`BackupError`] if the backup is unusable, `store_dir` is not empty, or a disk operation fails. No partial
-/// store is left in `store_dir`.
-pub fn restore(
-    path: &Path,
-    store_dir: &Path,
-    cluster_id: &str,
-    progress: &mut dyn FnMut(u64, u64),
-) -> Result<BackupHeader, BackupError> {
-    restore_with(path, store_dir, cluster_id, progress, &mut |_| Ok(Vec::new()))
-}
-
-/// Like [`restore`], but `change` sees the restored records and returns operations. The new cluster applies them in
-/// order before any other transaction.
+/// `change` sees the restored records and returns operations. The new cluster applies them in order before any other
+/// transaction.
 ///
 /// # Errors
-/// Returns the same errors as [`restore`]. An error of `change` is reported as [`BackupError::Damaged`].
+/// Returns a [`BackupError`] if the backup is unusable, `store_dir` is not empty, or a disk operation fails. No partial
+/// store is left in `store_dir`. An error of `change` is reported as [`BackupError::Damaged`].
 pub fn restore_with(
     path: &Path,
     store_dir: &Path,

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use super::*;
 use crate::backup::{self, BackupError, BackupHeader};
 use crate::recover;
-use crate::restore::{REVISIONS_SKIPPED, restore};
+use crate::restore::{REVISIONS_SKIPPED, restore_with};
 use crate::state::hub::WatchError;
 
 /// Writes a backup of `store` to a file.
@@ -66,7 +66,10 @@ async fn a_backup_from_any_member_is_consistent_during_writes() {
         let size = std::fs::metadata(&file).unwrap().len();
         assert_eq!(progress_reports.last(), Some(&(size, size)));
         let restored = dir.path().join(id.to_string());
-        assert_eq!(restore(&file, &restored, "new", &mut ignore_progress).unwrap(), header);
+        assert_eq!(
+            restore_with(&file, &restored, "new", &mut ignore_progress, &mut |_| Ok(Vec::new())).unwrap(),
+            header
+        );
         let store = open(&restored, id, "new").await;
         let view = store.linearizable_view(TIMEOUT).await.unwrap();
         assert!(value(&view, "left").is_some() && value(&view, "left") == value(&view, "right"));
@@ -95,7 +98,7 @@ async fn a_restored_cluster_never_reuses_a_revision() {
     let header = back_up(cluster.store(2), &file).await;
     let lost = revision(cluster.store(1).txn(put("lost", "1"), TIMEOUT).await.unwrap());
     cluster.close_all().await;
-    restore(&file, &restored, "new", &mut ignore_progress).unwrap();
+    restore_with(&file, &restored, "new", &mut ignore_progress, &mut |_| Ok(Vec::new())).unwrap();
     let mut cluster = Cluster {
         dir: TempDir::new().unwrap(),
         stores: BTreeMap::new(),
@@ -159,7 +162,7 @@ async fn a_corrupt_backup_is_rejected() {
     let restore_error = |name: &str, bytes: &[u8]| -> BackupError {
         let path: PathBuf = dir.path().join(name);
         std::fs::write(&path, bytes).unwrap();
-        let error = restore(&path, &target, "new", &mut ignore_progress).unwrap_err();
+        let error = restore_with(&path, &target, "new", &mut ignore_progress, &mut |_| Ok(Vec::new())).unwrap_err();
         assert_eq!(
             backup::verify(&path, &mut ignore_progress).unwrap_err().to_string(),
             error.to_string()
@@ -203,7 +206,7 @@ async fn a_corrupt_backup_is_rejected() {
     std::fs::create_dir(&target).unwrap();
     std::fs::write(target.join("precious"), "1").unwrap();
     assert!(matches!(
-        restore(&good, &target, "new", &mut ignore_progress),
+        restore_with(&good, &target, "new", &mut ignore_progress, &mut |_| Ok(Vec::new())),
         Err(BackupError::Occupied(_))
     ));
     assert!(target.join("precious").exists());
