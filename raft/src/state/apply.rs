@@ -218,7 +218,21 @@ impl State {
     /// Applies the decision to the in-memory state. Returns the index of the outcome that was evicted to make space, if
     /// any.
     pub(crate) fn apply_decision(&mut self, decision: &Decision, at: Position) -> Option<u64> {
+        debug_assert!(
+            decision.revision >= self.view.revision(),
+            "the revision never decreases"
+        );
+        debug_assert!(
+            decision.changes.is_sorted_by(|a, b| a.key < b.key),
+            "a transaction changes each key once, in key order"
+        );
+
         for change in &decision.changes {
+            debug_assert_eq!(
+                self.view.get(&change.key).map(|record| record.revision),
+                change.before.as_ref().map(|record| record.revision),
+                "a decision is applied to the state that it was made for"
+            );
             match &change.after {
                 Some(record) => self.view.insert(Arc::clone(record)),
                 None => self.view.remove(&change.key),
