@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::{Value, json};
+use trierarch_api::failures::CANCELLED;
 use trierarch_api::json::{at, flag, items};
 use trierarch_api::kept;
 use trierarch_api::transfer::{self, ANNOTATION, COMPLETED, Phase, Transfer};
@@ -176,7 +177,7 @@ fn wanted_transfer(args: &Args, volume: &Value, id: &str) -> anyhow::Result<Tran
         (Some(current), true) if current.phase == Phase::Switched => bail!("it already uses its new directory"),
         (Some(mut current), true) => {
             if current.phase != Phase::Aborting {
-                (current.phase, current.message) = (Phase::Aborting, "it was cancelled".to_owned());
+                (current.phase, current.message) = (Phase::Aborting, CANCELLED.to_string());
             }
             Ok(current)
         }

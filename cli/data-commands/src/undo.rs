@@ -122,7 +122,7 @@ async fn undo(args: &Args) -> anyhow::Result<()> {
     if args.restart && !args.dry_run {
         batch
             .warnings
-            .retain(|warning| !warning.contains("`trierarch kubectl rollout restart "));
+            .retain(|warning| !trierarch_history::asks_for_restart(warning));
     }
     if batch.steps.is_empty() {
         show_warnings(&batch);

@@ -46,6 +46,6 @@ pub use execute::{check, check_with_warnings, execute, execute_with_warnings};
 pub use plan::{Plan, Step};
 pub use prepare::prepare;
 pub use read::{Deletion, Deletions, deleted, deletions, fetch};
-pub use restart::restart;
+pub use restart::{asks_for_restart, restart};
 pub use target::Target;
 pub use versions::{Change, History, Reach, Version};

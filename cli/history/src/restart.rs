@@ -12,6 +12,7 @@ use crate::error::{Error, is_forbidden};
 use crate::plan::Step;
 use crate::target::Target;
 
+const COMMAND: &str = "trierarch kubectl rollout restart";
 const WORKLOADS: [(&str, &str); 3] = [
     ("Deployment", "deployments"),
     ("StatefulSet", "statefulsets"),
@@ -28,6 +29,12 @@ pub async fn restart(client: &Client, workload: &Target, now: Timestamp) -> Resu
     let path = workload.path() + "?fieldManager=kubectl-rollout";
     client.patch::<Value>(&path, PatchKind::Merge, &patch).await?;
     Ok(())
+}
+
+/// Internal: returns whether a warning only asks the user to do what [`restart`] does.
+#[doc(hidden)]
+pub fn asks_for_restart(warning: &str) -> bool {
+    warning.contains(&format!("`{COMMAND} "))
 }
 
 /// Returns the workloads that must restart after these steps, and adds a warning for each.
@@ -67,7 +74,7 @@ pub(crate) async fn find(client: &Client, steps: &[Step], warnings: &mut Vec<Str
                 } else {
                     found.push(target.clone());
                     let object = command::arguments(std::slice::from_ref(&target));
-                    format!("run `trierarch kubectl rollout restart {object}`")
+                    format!("run `{COMMAND} {object}`")
                 };
                 warnings.push(format!(
                     "{target} reads {source} only when a container starts. Pods that started after the change keep \

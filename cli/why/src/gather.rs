@@ -7,6 +7,7 @@ use futures::future::BoxFuture;
 use futures::{FutureExt as _, StreamExt as _};
 use serde_json::Value;
 use trierarch_api::Reason;
+use trierarch_api::failures::NoQuorum;
 use trierarch_client::{Client, Request};
 
 use crate::checks::{masters, other_kind};
@@ -147,10 +148,10 @@ async fn choose_master(client: &Client, list: &str) -> Result<(Snapshot, Client)
         };
         return Ok((snapshot, other));
     }
-    let no_quorum = error
-        .to_string()
-        .split_once("no quorum: ")
-        .map(|(_, reason)| reason.to_owned());
+    let no_quorum = match &error {
+        trierarch_client::Error::Api(error) => NoQuorum::of(error).map(|failure| failure.detail),
+        _ => None,
+    };
     if no_quorum.is_none() {
         read_first_item(client, list, "&resourceVersion=0")
             .await

@@ -37,6 +37,8 @@ pub use admission::quota;
 pub use codec::decode::FieldValidation;
 pub use codec::{decode, protobuf};
 #[doc(hidden)]
+pub use contracts::failures;
+#[doc(hidden)]
 pub use contracts::unreadable;
 pub use contracts::{
     address_range, app_armor, attach, authors, backups, claims, cluster_network, departure, dev, diagnostics, exposure,
@@ -45,6 +47,8 @@ pub use contracts::{
 };
 pub use model::kind::{GroupResource, Kind, Registry, Scope, Subresource, Verb};
 pub use model::object::{Object, ObjectKey, Uid};
+#[doc(hidden)]
+pub use model::resources;
 pub use model::rules::{Column, RequestFacts, Rules};
 pub use model::schema::Schema;
 pub use model::snapshot::{IndexTerm, Snapshot};
@@ -54,6 +58,8 @@ pub use patch::{managed_fields, merge};
 pub use pki::signing_request::SigningRequest;
 pub use pki::subject::Subject;
 pub use pki::{signing_request, subject};
+#[doc(hidden)]
+pub use values::conditions;
 pub use values::problem::{Path, Problem, Problems};
 pub use values::quantity::Quantity;
 pub use values::selector::{FieldSelector, LabelSelector};

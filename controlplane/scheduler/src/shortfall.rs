@@ -1,5 +1,6 @@
 //! Finds the node that comes closest to having room for a pod, and describes what it lacks.
 
+use trierarch_api::failures::{CLOSEST_NODE, SHORT_OF};
 use trierarch_api::quantity::{Format, Quantity};
 
 use crate::resources::Resources;
@@ -21,7 +22,7 @@ pub(crate) fn on_closest<'a>(request: &Resources, rows: impl Iterator<Item = &'a
         .map(|row| (shortfalls(request, row).map(share).sum::<f64>(), row))
         .min_by(|a, b| a.0.total_cmp(&b.0).then_with(|| a.1.name.cmp(&b.1.name)))?;
     let parts: Vec<String> = shortfalls(request, row).map(|shortfall| shortfall.describe()).collect();
-    Some(format!("Closest node {} is short of {}.", row.name, parts.join(", ")))
+    Some(format!("{CLOSEST_NODE} {} {SHORT_OF} {}.", row.name, parts.join(", ")))
 }
 
 impl Shortfall<'_> {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use trierarch_api::failures::VOLUME_HELD;
 use trierarch_api::json::{at, flag, has, items, str_field, texts};
 use trierarch_api::volumes::{
     ATTACHMENTS, BUILT_IN, CAPACITIES, CLAIMS, CLASSES, CSI_NODES, DRIVERS, NO_PROVISIONER, SELECTED_NODE, VOLUMES,
@@ -134,7 +135,7 @@ impl Volumes {
             } else if has(&value["metadata"]["annotations"], "pv.kubernetes.io/bind-completed") {
                 let volume = self.get(VOLUMES, at(&value, "/spec/volumeName"));
                 if transfer::holds_pods(&volume) {
-                    return Err(format!("persistentvolumeclaim {name:?} is being moved or restored"));
+                    return Err(format!("persistentvolumeclaim {name:?} {VOLUME_HELD}"));
                 }
                 constraints
                     .terms

@@ -240,6 +240,7 @@ impl Server {
                     self.listeners
                         .spawn(listen::serve(Limits::default(), listener, kind, proxy, stop));
                 }
+                // The first words are the marker `trierarch_api::failures::CANNOT_LISTEN`.
                 Err(error) => outcome.closed = Some(format!("cannot listen on {address}: {error}")),
             }
         }

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use k8s_openapi::api::core::v1::{Container, Pod, Secret};
 use parking_lot::Mutex;
 use tokio::sync::watch;
+use trierarch_api::failures::CREDENTIALS_REJECTED;
 use trierarch_images::{Image, Progress, PullError, Reference, RegistryOptions, Store};
 
 use super::arrivals::{Arrivals, Seen};
@@ -313,7 +314,7 @@ fn describe_failure(error: &PullError, reference: &Reference, options: &Registry
     } else if !options.keychain.has_credentials(reference) {
         format!("{text} (no credentials for {host} were sent)")
     } else {
-        format!("{text} ({host} rejected the credentials)")
+        format!("{text} ({host} {CREDENTIALS_REJECTED})")
     }
 }
 

@@ -14,6 +14,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 use trierarch_api::Reason;
+use trierarch_api::failures::VOLUME_RESTORING;
 use trierarch_api::json::{at, flag, has, items, str_field};
 use trierarch_api::kept::{REMOVING_DATA, shares_directory};
 use trierarch_api::transfer::{Transfer, is_restoring};
@@ -107,7 +108,7 @@ pub(super) async fn open(
 fn restoring_message(volume: &Value) -> String {
     let backup = Transfer::of(volume).and_then(|transfer| transfer.source);
     format!(
-        "the volume's data is being restored from {}, and the pod starts when it is complete; for the progress, run \
+        "the volume's {VOLUME_RESTORING} from {}, and the pod starts when it is complete; for the progress, run \
          kubectl describe pv {}",
         backup.map_or_else(|| "a backup".to_owned(), |source| format!("backup {}", source.backup)),
         at(volume, "/metadata/name")

@@ -10,6 +10,7 @@ use http::Method;
 use ring::rand::{SecureRandom as _, SystemRandom};
 use serde_json::{Value, json};
 use trierarch_api::backups::{self, CA_KEY, PASSWORD_KEY, S3_KEYS, SECRET_NAMESPACE};
+use trierarch_api::failures::WRONG_PASSWORD;
 use trierarch_api::json::{at, has, items, or, str_field, texts};
 use trierarch_api::names::dns_label;
 use trierarch_client::{PatchKind, Request};
@@ -233,7 +234,7 @@ async fn add(session: &Session, args: &AddArgs) -> anyhow::Result<()> {
 /// Adds to a failure what it means for the generated password. After a failure such as a lost connection, a new repository
 /// may have that password.
 fn with_void_password(failure: &str) -> String {
-    let reason = if failure.contains("wrong password") {
+    let reason = if WRONG_PASSWORD.is_in(failure) {
         "because the location already has a repository"
     } else {
         "unless this attempt created a repository before it failed"

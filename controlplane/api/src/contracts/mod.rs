@@ -12,6 +12,8 @@ pub mod dev;
 pub mod diagnostics;
 pub mod exposure;
 pub mod failover;
+#[doc(hidden)]
+pub mod failures;
 pub mod fencing;
 pub mod image_lookup;
 pub mod ingress;

@@ -5,6 +5,7 @@ use std::cmp;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use trierarch_api::failures::NoQuorum;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{ApiError, GroupResource, IndexTerm, Kind, Object, ObjectKey, Reason, Registry, Scope, Snapshot};
 use trierarch_raft::{Record, StoreError, View};
@@ -203,7 +204,7 @@ fn differences<'a>(
 /// Converts a store error to an API error.
 pub fn store_error(error: &StoreError) -> ApiError {
     match error {
-        StoreError::Unavailable(why) => ApiError::unavailable(format!("the store has no quorum: {why}")),
+        StoreError::Unavailable(why) => NoQuorum { detail: why.clone() }.into_error(),
         StoreError::OutcomeUnknown => ApiError::new(
             Reason::Timeout,
             "Timeout: request did not complete within the allotted time; it is unknown whether it took effect",

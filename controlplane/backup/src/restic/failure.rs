@@ -173,6 +173,17 @@ mod tests {
     const REFUSED: &str =
         r#"Stat: Get "http://127.0.0.1:9000/bucket/?location=": dial tcp 127.0.0.1:9000: connect: connection refused"#;
 
+    #[test]
+    fn the_messages_keep_the_markers_that_other_components_act_on() {
+        // See `trierarch_api::failures`.
+        for (cause, marker) in [
+            (Cause::Full, "no space is left"),
+            (Cause::WrongPassword, "wrong password"),
+        ] {
+            assert!(describe(cause, "/backups", "").message.starts_with(marker), "{marker}");
+        }
+    }
+
     /// The outputs are those of restic 0.14.0 and 0.18.1, with shorter IDs.
     #[test]
     fn the_cause_is_found_in_the_output_of_old_and_new_versions() {

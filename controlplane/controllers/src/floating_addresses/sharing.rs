@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use serde_json::Value;
 use trierarch_api::address_range::sharing_key;
+use trierarch_api::failures::ADDRESS_IN_USE;
 use trierarch_api::json::{at, items, members};
 use trierarch_api::node_ports::Port;
 
@@ -47,9 +48,9 @@ impl Terms {
         // kube-vip has no keys: its Services share the address that they all request.
         let request_the_same = self.fixed_addresses.contains(&address) && other.fixed_addresses.contains(&address);
         let reason = if self.namespace != other.namespace {
-            return Some(
-                "is used by another Service, and only LoadBalancer Services of one namespace can share it".to_owned(),
-            );
+            return Some(format!(
+                "{ADDRESS_IN_USE}, and only LoadBalancer Services of one namespace can share it"
+            ));
         } else if self.key != other.key {
             "which does not have the same sharing key".to_owned()
         } else if self.key.is_none() && !request_the_same {
@@ -63,6 +64,6 @@ impl Terms {
         } else {
             return None;
         };
-        Some(format!("is used by another Service, {name}, {reason}"))
+        Some(format!("{ADDRESS_IN_USE}, {name}, {reason}"))
     }
 }

@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 use trierarch_api::backups::{PROVISIONED_FOR, RESTORES, RestoreSpec, RestoredClaim};
+use trierarch_api::failures::NO_RESTORE;
 use trierarch_api::kept::namespace_uid;
 use trierarch_api::transfer::{self, DIRECTORY_RESTORING, Transfer};
 use trierarch_api::volumes::{BUILT_IN, DIRECTORY_STATE};
@@ -31,8 +32,9 @@ impl Grant {
         let is_for_claim = |entry: &&RestoredClaim| entry.claim == claim.name && entry.overwrite.is_none();
         let Some(entry) = spec.claims.iter().find(is_for_claim).cloned() else {
             return Err(format!(
-                "this claim gets its data from a backup, but no Restore {restore:?} lists it: run trierarch backup restore \
-                 again, or create the claim without dataSource and dataSourceRef to start with an empty volume"
+                "this claim gets its data from a backup, but {NO_RESTORE} {restore:?} lists it: run trierarch \
+                 backup restore again, or create the claim without dataSource and dataSourceRef to start with an \
+                 empty volume"
             ));
         };
         if class["provisioner"] != BUILT_IN {

@@ -4,6 +4,7 @@ use std::collections::HashMap;
 
 use jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
+use trierarch_api::failures::REPOSITORY_FULL;
 use trierarch_backup::restic::{self, Cause, Restic};
 
 use crate::clock;
@@ -92,7 +93,7 @@ pub(super) fn cause(error: &anyhow::Error) -> Option<Cause> {
 pub(super) fn is_full(error: &anyhow::Error) -> bool {
     let text = format!("{error:#}");
     let unquoted = text.split('"').next().unwrap_or_default();
-    cause(error) == Some(Cause::Full) || unquoted.contains("no space is left")
+    cause(error) == Some(Cause::Full) || REPOSITORY_FULL.is_in(unquoted)
 }
 
 #[cfg(test)]

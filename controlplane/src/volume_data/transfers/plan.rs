@@ -10,6 +10,7 @@ use std::time::Duration;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use trierarch_api::backups::{LAST_BACKUP, LastBackup};
+use trierarch_api::failures::NOT_EVICTED;
 use trierarch_api::json::{at, has, or, unset};
 use trierarch_api::transfer::{self, ANNOTATION, COMPLETED, Phase, Transfer};
 use trierarch_api::volumes::{
@@ -740,5 +741,5 @@ fn check_evictable(view: &dyn Snapshot, pods: &[Arc<Object>], now: Timestamp) ->
 /// Returns the reason why an eviction was refused.
 pub(super) fn refusal(error: &trierarch_api::ApiError) -> String {
     let cause = error.causes.first().map_or(&error.message, |cause| &cause.message);
-    format!("the pods cannot be evicted ({})", cause.trim_end_matches('.'))
+    format!("{NOT_EVICTED} ({})", cause.trim_end_matches('.'))
 }

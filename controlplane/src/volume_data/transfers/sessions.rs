@@ -7,6 +7,7 @@ use anyhow::{Context as _, anyhow, bail};
 use futures::future::{join, try_join};
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
+use trierarch_api::failures::ATTEMPT_FAILED;
 use trierarch_backup::session::{Frame, Message, Operation, Outcome, Progress, Request, Volume};
 use trierarch_primitives::backoff;
 
@@ -96,7 +97,7 @@ impl Sessions {
     async fn fill(&self) {
         let (mut delay, mut suffix) = (RETRY_FIRST, String::new());
         while let Err(error) = Box::pin(self.restore(&suffix)).await {
-            suffix = format!(" (the last attempt failed: {error:#})");
+            suffix = format!(" {ATTEMPT_FAILED} {error:#})");
             self.report(format!("waiting to try again{suffix}"));
             sleep(delay).await;
             delay = backoff::doubled(delay, FILL_RETRY_MAX);

@@ -28,6 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub enum ProfileError {
     #[error("cannot list the AppArmor profiles in {LOADED_PROFILES}")]
     List(#[source] io::Error),
+    // `why` reads this message and that of a missing parser: keep the markers of `trierarch_api::failures`.
     #[error("the AppArmor profile {0:?} is not loaded on the node")]
     NotLoaded(String),
     #[error(

@@ -11,6 +11,7 @@ use futures::future::Fuse;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Container, Pod};
 use nix::errno::Errno;
+use trierarch_api::failures::OTHER_PLATFORM;
 use trierarch_runtime::privileges::in_user_namespace;
 use trierarch_runtime::spec::RootfsSpec;
 use trierarch_runtime::{ContainerSpec, ContainerState, ContainerStatus, trees};
@@ -290,7 +291,7 @@ async fn run_post_start_hook(
 fn platform_note(image: &trierarch_images::Image) -> Option<String> {
     let built_for = format!("{}/{}", image.config.os(), image.config.architecture());
     let node = trierarch_images::Platform::of_this_machine().to_string();
-    (built_for != node).then(|| format!("the image is for {built_for}, but the node is {node}"))
+    (built_for != node).then(|| format!("{OTHER_PLATFORM} {built_for}, but the node is {node}"))
 }
 
 /// The parameters for creating a new run of a container.

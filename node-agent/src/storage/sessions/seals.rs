@@ -8,6 +8,7 @@ use anyhow::{Context as _, ensure};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
+use trierarch_api::failures::{VOLUME_HELD, VOLUME_REPLACED};
 
 use super::{create_private_directory, ensure_running, is_absent, recorded_handles, remove_record, write_record};
 
@@ -136,9 +137,9 @@ fn ensure_none(directory: &Path, volume: &str, counts: impl Fn(&Seal) -> bool) -
     let mut seals = read(directory).with_context(|| format!("cannot read {}", file.display()))?;
     seals.retain(|seal| seal.volume == volume && counts(seal));
     let cause = if seals.iter().any(|seal| seal.is_final) {
-        "has been moved or restored to another directory"
+        VOLUME_REPLACED.to_string()
     } else {
-        "is being moved or restored, and can be used when that has ended"
+        format!("{VOLUME_HELD}, and can be used when that has ended")
     };
     ensure!(
         seals.is_empty(),

@@ -1,6 +1,7 @@
 //! Containers that cannot be executed, exit, or run out of memory.
 
 use serde_json::{Value, json};
+use trierarch_api::failures::OTHER_PLATFORM;
 use trierarch_api::json::{items, number, str_field, texts};
 
 use super::container::Container;
@@ -106,7 +107,7 @@ fn interrupted<'a>(view: &View<'a>, container: Container<'a>) -> Finding {
 }
 
 fn start_error<'a>(view: &View<'a>, container: Container<'a>, message: &'a str) -> Finding {
-    if message.contains("the image is for ") {
+    if OTHER_PLATFORM.is_in(message) {
         return image::wrong_architecture(view, container, message);
     }
     let suspect = Suspect {

@@ -1,6 +1,7 @@
 //! Images that cannot be pulled, or that the node cannot run.
 
 use serde_json::json;
+use trierarch_api::failures::{CREDENTIALS_REJECTED, OTHER_PLATFORM};
 use trierarch_api::json::{items, str_field, texts};
 
 use super::container::Container;
@@ -81,7 +82,7 @@ fn failed_pull<'a>(view: &View<'a>, container: Container<'a>, error: &str) -> Op
     if is_in_cluster && (is_unknown || view.age(&container.pod.created) < SLOW_SECONDS) && !is_denied {
         return None;
     }
-    if is_denied && (name.host() != DOCKER_HUB || error.contains("rejected the credentials")) {
+    if is_denied && (name.host() != DOCKER_HUB || CREDENTIALS_REJECTED.is_in(error)) {
         return Some(credentials(view, container, error));
     }
     let may_be_misnamed =
@@ -208,7 +209,9 @@ fn other_image<'a>(view: &View<'a>, container: Container<'a>, description: &str)
 }
 
 pub(super) fn wrong_architecture<'a>(view: &View<'a>, container: Container<'a>, error: &str) -> Finding {
-    let offered = between(error, "the image is for ", ",")
+    let offered = OTHER_PLATFORM
+        .text_after(error)
+        .and_then(|rest| rest.split(',').next())
         .or(between(error, ", it has ", "\n"))
         .unwrap_or("another platform");
     let wanted = between(error, "the node is ", ")")
@@ -262,7 +265,7 @@ fn credentials<'a>(view: &View<'a>, container: Container<'a>, error: &str) -> Fi
     let missing = secrets
         .iter()
         .find(|name| view.get("Secret", &pod.namespace, name).is_missing());
-    let is_rejected = error.contains("rejected the credentials");
+    let is_rejected = CREDENTIALS_REJECTED.is_in(error);
     let problem = match missing {
         Some(name) => format!("requires credentials, and the pull Secret {name:?} does not exist"),
         None if is_rejected => format!("rejects the credentials in the Secret {}", text::list(&secrets)),

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use trierarch_api::failures::VOLUME_REPLACED;
 use trierarch_api::json::{items, str_field};
 
 use super::container::Container;
@@ -67,7 +68,7 @@ fn explain<'a>(view: &View<'a>, pod: &'a Item, message: &str) -> Option<Finding>
         return None;
     }
     let workload = view.workload(pod);
-    if problem.contains("has been moved or restored to another directory") {
+    if VOLUME_REPLACED.is_in(problem) {
         let summary = format!("the volume {name:?} names an outdated directory, which a move or restore has replaced");
         let finding = Finding::new(Cause::MountFailing, workload.reference(), summary);
         let claim = str_field(&volume["persistentVolumeClaim"], "claimName");

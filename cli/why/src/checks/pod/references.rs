@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use trierarch_api::failures::{NO_PROFILE_PARSER, PROFILE_NOT_LOADED};
 use trierarch_api::json::{flag, items, str_field};
 
 use super::container::Container;
@@ -91,12 +92,12 @@ fn non_root_fix<'a>(view: &View<'a>, container: Container<'a>, problem: &str) ->
 
 /// Returns the command that gives a node the AppArmor profile or the parser that it lacks.
 fn app_armor_fix(pod: &Item, problem: &str) -> Option<Fix> {
-    let (what, command) = if quoted_after(problem, "AppArmor profile").is_some() && problem.contains("is not loaded") {
+    let (what, command) = if quoted_after(problem, "AppArmor profile").is_some() && PROFILE_NOT_LOADED.is_in(problem) {
         (
             "load the profile from its file in /etc/apparmor.d",
             "apparmor_parser --replace FILE",
         )
-    } else if problem.contains("has no apparmor_parser") {
+    } else if NO_PROFILE_PARSER.is_in(problem) {
         ("install AppArmor's tools", "apt-get install apparmor")
     } else {
         return None;

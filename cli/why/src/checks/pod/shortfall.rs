@@ -2,6 +2,7 @@
 
 use serde_json::{Value, json};
 use trierarch_api::Quantity;
+use trierarch_api::failures::{CLOSEST_NODE, SHORT_OF};
 use trierarch_api::quantity::Format;
 
 use super::container::Container;
@@ -23,9 +24,11 @@ struct Shortfall<'a> {
 
 pub(super) fn check<'a>(view: &View<'a>, pod: &'a Item, verdict: &str) -> Finding {
     let workload = view.workload(pod);
-    let closest = view
-        .events(pod, "FailedScheduling")
-        .find_map(|event| event.message.split_once("Closest node ")?.1.split_once(" is short of "));
+    let closest = view.events(pod, "FailedScheduling").find_map(|event| {
+        CLOSEST_NODE
+            .text_after(event.message)?
+            .split_once(&format!(" {SHORT_OF} "))
+    });
     let Some((node, amounts)) = closest else {
         let resources = verdict
             .trim_end_matches('.')

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
+use trierarch_api::failures::CANNOT_LISTEN;
 use trierarch_api::ingress::{
     self, ANY_HOST, Access, Assignment, CLASS, HostClaims, HostOwners, Refused, SERVICE_SHARE_ANNOTATION,
     SHARE_ANNOTATION, SecretFile, ServiceLookup, Settings,
@@ -411,6 +412,6 @@ fn port_taken(view: &View<'_>, ingress: &Item) -> Option<Finding> {
     let event = view
         .is_named(ingress)
         .then(|| view.events(ingress, "NotServed"))?
-        .find(|event| event.message.contains("cannot listen"))?;
+        .find(|event| CANNOT_LISTEN.is_in(event.message))?;
     Some(finding("another program uses port 80 or 443 on a node", event.message).because(unverified(view, event.time)))
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 use trierarch_api::address_range;
+use trierarch_api::failures::ADDRESS_IN_USE;
 use trierarch_api::json::{items, members, str_field};
 use trierarch_api::node_ports::Port;
 use trierarch_primitives::ip::Family;
@@ -261,7 +262,7 @@ fn floating_address_fix(view: &View<'_>, service: &Item, refusal: &str) -> Fix {
             view.set(service, &format!("/spec/ports/{index}/port"), "PORT".into()),
         ));
     }
-    if refusal.contains("is used by another Service") {
+    if ADDRESS_IN_USE.is_in(refusal) {
         return Fix::new(
             "Request another address, or change the Service so that it can share this one.",
             view.kubectl(&service.namespace, &["edit", &service.to_string()]),

@@ -2,6 +2,7 @@
 
 use serde::Deserialize as _;
 use trierarch_api::backups::{self, ClaimProgress, RestoreStatus};
+use trierarch_api::failures::{ATTEMPT_FAILED, CANCELLED, NO_RESTORE, NOT_EVICTED, VOLUME_HELD, VOLUME_RESTORING};
 use trierarch_api::json::str_field;
 use trierarch_api::transfer::{self, ANNOTATION, Phase, Transfer};
 
@@ -12,18 +13,9 @@ use crate::snapshot::item::Item;
 use crate::text;
 use crate::view::View;
 
-/// The text before the last error in the message of a restore that the leader retries.
-const RETRY_MARK: &str = "(the last attempt failed: ";
-/// The message of a move that a user has cancelled.
-const CANCELLED: &str = "it was cancelled";
-/// The beginning of the message of a transfer that a PodDisruptionBudget has blocked.
-const NOT_EVICTED: &str = "the pods cannot be evicted";
-/// The end of the scheduler's verdict on a pod whose claim is in the last step of a transfer.
-const HELD: &str = "is being moved or restored";
-
 /// Returns whether a node's reason for not mounting a volume is only that a transfer is running.
 pub(crate) fn is_awaited(problem: &str) -> bool {
-    problem.contains(HELD) || problem.contains("data is being restored")
+    VOLUME_HELD.is_in(problem) || VOLUME_RESTORING.is_in(problem)
 }
 
 /// Checks the transfer of a bound claim.
@@ -50,7 +42,7 @@ pub(crate) fn check(view: &View<'_>, claim: &Item) -> Option<Finding> {
             transfer.total_bytes,
         );
     }
-    if transfer.message == CANCELLED {
+    if transfer.message == CANCELLED.as_str() {
         return None;
     }
     let (cause, mut fix) = match &transfer.source {
@@ -73,7 +65,7 @@ pub(crate) fn check(view: &View<'_>, claim: &Item) -> Option<Finding> {
             )
         }
     };
-    if transfer.message.contains(NOT_EVICTED) {
+    if NOT_EVICTED.is_in(&transfer.message) {
         fix = fix.map(|fix| {
             Fix {
                 description: format!("Repeat the {operation}, and delete the pods instead of evicting them."),
@@ -98,7 +90,7 @@ pub(crate) fn check(view: &View<'_>, claim: &Item) -> Option<Finding> {
 
 /// Notes the progress of a transfer, or reports it if it has failed before and has copied nothing since then.
 fn running(view: &View<'_>, claim: &Item, state: &str, message: &str, done: u64, total: u64) -> Option<Finding> {
-    if let Some((_, error)) = message.split_once(RETRY_MARK).filter(|_| done == 0) {
+    if let Some(error) = ATTEMPT_FAILED.text_after(message).filter(|_| done == 0) {
         let summary = format!(
             "its restore keeps failing: {}",
             error.strip_suffix(')').unwrap_or(error)
@@ -130,7 +122,7 @@ fn in_restore(view: &View<'_>, claim: &Item) -> Option<ClaimProgress> {
 /// Checks an unbound claim that gets its data from a backup. `failure` is its latest warning.
 pub(crate) fn check_unbound(view: &View<'_>, claim: &Item, failure: Option<&str>) -> Option<Finding> {
     // The event remains after the restore has been started again.
-    let failure = failure.filter(|failure| !failure.contains("no Restore") || in_restore(view, claim).is_none());
+    let failure = failure.filter(|failure| !NO_RESTORE.is_in(failure) || in_restore(view, claim).is_none());
     let Some(failure) = failure else {
         if view.is_named(claim) {
             view.in_progress(claim, "it waits for a volume with the data of a backup");
@@ -154,7 +146,7 @@ pub(crate) fn check_waiting_pod(view: &View<'_>, pod: &Item) -> Option<Vec<Findi
     if pod.phase != "Pending" {
         return None;
     }
-    let mut is_waiting = str_field(pod.condition("PodScheduled"), "message").contains(HELD);
+    let mut is_waiting = VOLUME_HELD.is_in(str_field(pod.condition("PodScheduled"), "message"));
     let mut findings = Vec::new();
     for claim in claims_of(view, pod) {
         if let Some(volume) = volume_of(view, claim) {
