@@ -6,6 +6,7 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
+use trierarch_api::resources::{EVENTS, PODS};
 use trierarch_api::{ApiError, GroupResource, Object, ObjectKey, Reason, Registry, Snapshot, Subresource};
 use trierarch_apiserver::Local;
 use trierarch_apiserver::local::{ChangeNotification, DeleteOptions as LocalDelete, Patch};
@@ -17,9 +18,6 @@ use crate::extension_servers::ExtensionServers;
 
 /// The maximum number of changes queued for a subscriber. If more arrive, the subscriber must resync.
 const BACKLOG: usize = 16_384;
-
-const PODS: GroupResource = GroupResource::new("", "pods");
-const EVENTS: GroupResource = GroupResource::new("", "events");
 
 /// The in-process client of one component.
 pub struct InProcess {

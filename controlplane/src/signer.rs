@@ -9,19 +9,17 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
+use trierarch_api::conditions::HasConditions;
 use trierarch_api::json::texts;
+use trierarch_api::resources::{CONFIG_MAPS, LEASES, NODES, SIGNING_REQUESTS};
 use trierarch_api::snapshot::Change;
-use trierarch_api::{GroupResource, Object, ObjectKey, SigningRequest, Snapshot, Subresource, users};
+use trierarch_api::{Object, ObjectKey, SigningRequest, Snapshot, Subresource, users};
 use trierarch_controllers::{Action, Context, Controller, PatchKind, Plan};
 
 use crate::identity::csr::{self, Decision, NodeFacts, Request};
 use crate::identity::{Authority, Reserved, ReservedOf};
 use crate::short_periods::ShortPeriods;
 
-const REQUESTS: GroupResource = GroupResource::new("certificates.k8s.io", "certificatesigningrequests");
-const NODES: GroupResource = GroupResource::new("", "nodes");
-const CONFIG_MAPS: GroupResource = GroupResource::new("", "configmaps");
-const LEASES: GroupResource = GroupResource::new("coordination.k8s.io", "leases");
 /// The minimum delay before a request that cannot be decided yet is checked again. The delay grows with the request's
 /// age.
 const REQUEUE_DELAY_MIN: SignedDuration = SignedDuration::from_millis(500);
@@ -85,11 +83,14 @@ impl Controller for Signer {
     }
 
     fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
-        view.list(&REQUESTS, None).iter().map(|object| object.key()).collect()
+        view.list(&SIGNING_REQUESTS, None)
+            .iter()
+            .map(|object| object.key())
+            .collect()
     }
 
     fn wake(&self, change: &Change, _view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
-        if change.resource == REQUESTS
+        if change.resource == SIGNING_REQUESTS
             && let Some(object) = &change.new
         {
             keys.push(object.key());
@@ -97,7 +98,7 @@ impl Controller for Signer {
     }
 
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
-        let Some(object) = context.view.get(&REQUESTS, "", &key.name) else {
+        let Some(object) = context.view.get(&SIGNING_REQUESTS, "", &key.name) else {
             return Plan::nothing();
         };
         plan(
@@ -112,16 +113,9 @@ impl Controller for Signer {
     }
 }
 
-fn condition<'a>(request: &'a Value, kind: &str) -> Option<&'a Value> {
-    request["status"]["conditions"]
-        .as_array()?
-        .iter()
-        .find(|condition| condition["type"] == kind)
-}
-
 fn is_finished(request: &Value) -> bool {
-    condition(request, "Denied").is_some()
-        || condition(request, "Failed").is_some()
+    request.condition("Denied").is_some()
+        || request.condition("Failed").is_some()
         || request["status"]["certificate"]
             .as_str()
             .is_some_and(|certificate| !certificate.is_empty())
@@ -182,7 +176,7 @@ fn plan(
             return check_again(object, now);
         }
     };
-    if condition(&value, "Approved").is_some() {
+    if value.condition("Approved").is_some() {
         if !csr::SIGNERS.contains(&request.signer) {
             // The request is for another signer, which may never issue a certificate.
             return delete_when_expired(object, PENDING_TTL, now);
@@ -264,7 +258,7 @@ fn node_state(view: &dyn Snapshot, node: Option<&str>, now: Timestamp) -> NodeFa
     // The Lease of a pinged node is still valid for a while after the node stops responding.
     let is_silent = node
         .as_deref()
-        .and_then(|node| condition(node, "Ready"))
+        .and_then(|node| node.condition("Ready"))
         .is_some_and(|ready| ready["status"] == "Unknown");
     NodeFacts {
         addresses: node.as_deref().map(addresses),
@@ -450,7 +444,7 @@ mod tests {
             if approved {
                 object["status"] = json!({"conditions": [{"type": "Approved", "status": "True", "reason": "Person"}]});
             }
-            let kind = Registry::with_builtins().by_storage(&REQUESTS).expect("a row");
+            let kind = Registry::with_builtins().by_storage(&SIGNING_REQUESTS).expect("a row");
             let object = Object::from_value(kind, &object, 1).expect("an object");
             plan(
                 &object,
@@ -651,7 +645,7 @@ mod tests {
             masters,
         } = Cluster::new();
         let signer = Signer::for_any_family(authority, masters);
-        let key = ObjectKey::new(REQUESTS, "", "r");
+        let key = ObjectKey::new(SIGNING_REQUESTS, "", "r");
         let actions_after = |hours| {
             let context = Context {
                 view: &fake.view(),

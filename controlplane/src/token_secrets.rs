@@ -6,8 +6,9 @@ use std::sync::Arc;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
+use trierarch_api::resources::SECRETS;
 use trierarch_api::snapshot::Change;
-use trierarch_api::{GroupResource, Object, ObjectKey, Snapshot};
+use trierarch_api::{Object, ObjectKey, Snapshot};
 use trierarch_apiserver::ApiServer;
 use trierarch_apiserver::authenticate::token::{Audiences, Claims, Private, Reference};
 use trierarch_client::rotation::is_signed_by_another_key;
@@ -16,7 +17,6 @@ use trierarch_controllers::{Action, Context, Controller, Plan};
 
 use crate::rotation::plan::Pending;
 
-const SECRETS: GroupResource = GroupResource::new("", "secrets");
 const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 const CENTURY_SECONDS: i64 = 100 * 365 * 24 * 3600;
 

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use serde_json::Value;
+use trierarch_api::conditions::HasConditions;
 use trierarch_console::output::note;
 use trierarch_session::manifest::FileArgs;
 use trierarch_session::path_segment::Name;
@@ -153,11 +154,7 @@ fn preference(pod: &Value) -> (bool, u8, bool, String) {
         Some("Pending") => 1,
         _ => 2,
     };
-    let ready = pod["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .any(|c| c["type"] == "Ready" && c["status"] == "True");
+    let ready = pod.is_ready();
     (
         pod["spec"]["nodeName"].is_null(),
         phase,

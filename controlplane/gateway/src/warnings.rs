@@ -7,6 +7,7 @@ use std::sync::Arc;
 use serde_json::Value;
 use trierarch_api::admission::ingress::{awaits_certificates, unusable_endpoints};
 use trierarch_api::json::{has, items, str_field, texts};
+use trierarch_api::resources::{NAMESPACES, SECRETS, SERVICES};
 use trierarch_api::{GroupResource, Snapshot};
 use trierarch_routing::RESERVED_HEADERS;
 
@@ -19,9 +20,6 @@ use crate::model::{Filter, Gateway, Route};
 use crate::resolve::resolve;
 use crate::route::IGNORED_FIELDS;
 
-const NAMESPACES: GroupResource = GroupResource::new("", "namespaces");
-const SECRETS: GroupResource = GroupResource::new("", "secrets");
-const SERVICES: GroupResource = GroupResource::new("", "services");
 const WARNING_CHARS_MAX: usize = 400;
 
 struct SnapshotLookup<'a>(&'a dyn Snapshot);

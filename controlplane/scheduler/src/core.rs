@@ -6,6 +6,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use jiff::Timestamp;
+pub(crate) use trierarch_api::resources::PODS;
+use trierarch_api::resources::{NAMESPACES, NODES};
 use trierarch_api::snapshot::Change;
 use trierarch_api::{GroupResource, Object, ObjectKey, Snapshot, volumes};
 
@@ -20,10 +22,6 @@ use crate::preempt::{preempt, used_after_preemption};
 use crate::queue::{ClusterEvent, Queue};
 use crate::snapshot::Nodes;
 use crate::volumes::{ClaimConstraints, Volumes, transferred_claim};
-
-pub(crate) const PODS: GroupResource = GroupResource::new("", "pods");
-const NODES: GroupResource = GroupResource::new("", "nodes");
-const NAMESPACES: GroupResource = GroupResource::new("", "namespaces");
 
 /// Returns the resources that the scheduler reads.
 pub(crate) fn resources() -> impl Iterator<Item = GroupResource> {

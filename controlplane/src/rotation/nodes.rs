@@ -1,15 +1,14 @@
 //! The controller that prompts agents to follow a rotation. [`trierarch_client::rotation`] describes the protocol.
 
 use serde_json::json;
+pub(super) use trierarch_api::resources::NODES;
 use trierarch_api::snapshot::Change;
-use trierarch_api::{GroupResource, ObjectKey, Snapshot};
+use trierarch_api::{ObjectKey, Snapshot};
 use trierarch_apiserver::authenticate::token::key_id;
 use trierarch_client::rotation::{PublicCredentials, WANTED_ANNOTATION};
 use trierarch_controllers::{Action, Context, Controller, Plan};
 
 use crate::identity::Bundle;
-
-pub(super) const NODES: GroupResource = GroupResource::new("", "nodes");
 
 /// Annotates every Node with the digest of the cluster's public credentials.
 pub(crate) struct NodeCredentials {

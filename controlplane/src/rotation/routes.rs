@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use actix_web::{HttpMessage as _, HttpRequest, HttpResponse, web};
 use serde::{Deserialize, Serialize};
-use trierarch_api::json::items;
+use trierarch_api::conditions::HasConditions;
 use trierarch_api::{ApiError, Reason, Snapshot};
 use trierarch_apiserver::apiserver::store_error;
 use trierarch_apiserver::server::routes::refuse;
@@ -120,7 +120,7 @@ fn pending_nodes(snapshot: &dyn Snapshot, public: &PublicCredentials) -> Vec<Pen
     for node in snapshot.list(&NODES, None) {
         let value = node.value();
         if value["metadata"]["annotations"][APPLIED_ANNOTATION] != digest.as_str() {
-            let is_ready = items(&value["status"], "conditions").any(|c| c["type"] == "Ready" && c["status"] == "True");
+            let is_ready = value.is_ready();
             pending.push(Pending {
                 name: node.name.clone(),
                 is_expected: is_ready,

@@ -12,13 +12,13 @@ use trierarch_api::backups::{
     CA_KEY, PASSWORD_KEY, S3_KEYS, SECRET_NAMESPACE, TARGETS, TargetSpec, TargetStatus, read_part,
 };
 use trierarch_api::json::{at, texts};
-use trierarch_api::{ApiError, GroupResource, Object, Reason, Snapshot, Subresource};
+use trierarch_api::resources::SECRETS;
+use trierarch_api::{ApiError, Object, Reason, Snapshot, Subresource};
 use trierarch_apiserver::local::Patch;
 use trierarch_backup::restic::{Repository, Restic};
 
 use super::Services;
 
-const SECRETS: GroupResource = GroupResource::new("", "secrets");
 const OPEN_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// A BackupTarget.

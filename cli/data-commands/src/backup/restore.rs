@@ -8,7 +8,8 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use http::Method;
 use serde_json::{Value, json};
 use trierarch_api::backups::{self, Backup, ClaimProgress, Contents, Image, RestoreStatus};
-use trierarch_api::json::{flag, items};
+use trierarch_api::conditions::HasConditions;
+use trierarch_api::json::flag;
 use trierarch_api::names::dns_label;
 use trierarch_client::{Error as ClientError, Request};
 use trierarch_console::output::note;
@@ -161,8 +162,7 @@ async fn check_node(session: &Session, name: &str) -> anyhow::Result<()> {
 }
 
 fn takes_data(node: &Value) -> bool {
-    let is_ready = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
-    items(&node["status"], "conditions").any(is_ready) && !flag(&node["spec"], "unschedulable")
+    node.is_ready() && !flag(&node["spec"], "unschedulable")
 }
 
 /// An image name keeps the digest that is restored first, which should be the most recent one.

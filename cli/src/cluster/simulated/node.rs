@@ -8,6 +8,7 @@ use anyhow::Context as _;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use tokio::time::MissedTickBehavior;
+use trierarch_api::conditions::HasConditions;
 use trierarch_api::release::kubernetes_version;
 use trierarch_client::rotation::{APPLIED_ANNOTATION, WANTED_ANNOTATION};
 use trierarch_client::{Client, Error, PatchKind, Reflector};
@@ -37,11 +38,6 @@ pub(crate) async fn run(data_dir: &Path, name: &str) -> anyhow::Result<()> {
     }
 }
 
-fn is_true(object: &Value, condition: &str) -> bool {
-    let mut conditions = object["status"]["conditions"].as_array().into_iter().flatten();
-    conditions.any(|each| each["type"] == condition && each["status"] == "True")
-}
-
 fn node_object(topology: &Topology, name: &str, now: Timestamp) -> Value {
     let mut node = node(name, now);
     node["metadata"]["labels"]["node-role.kubernetes.io/simulated"] = json!("");
@@ -67,7 +63,7 @@ async fn stay_ready(client: &Client, topology: &Topology, name: &str) {
         let update = async {
             renew_lease(client, name).await?;
             match nodes.get("", name) {
-                Some(node) if has_registered && is_true(&node, "Ready") => confirm_rotation(client, name, &node).await,
+                Some(node) if has_registered && node.is_ready() => confirm_rotation(client, name, &node).await,
                 _ => {
                     register(client, name, &node_object(topology, name, Timestamp::now())).await?;
                     has_registered = true;
@@ -167,7 +163,7 @@ fn status_patch(pod: &Value, now: Timestamp) -> Option<Value> {
 
     // The masters mark the pods of a lost node as not ready. `next_status` corrects that only for pods with gates.
     let has_gates = pod["spec"]["readinessGates"][0].is_object();
-    let was_lost = pod["status"]["phase"] == "Running" && !has_gates && !is_true(pod, "Ready");
+    let was_lost = pod["status"]["phase"] == "Running" && !has_gates && !pod.is_ready();
     let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": format!("{now:.0}")});
     was_lost.then(|| json!({"conditions": [ready]}))
 }

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use jiff::Timestamp;
 use serde_json::Value;
+use trierarch_api::conditions::HasConditions;
 use trierarch_api::dev::VERSION_ANNOTATION;
 use trierarch_api::json::{at, has, items, number, str_field};
 
@@ -120,8 +121,7 @@ fn version(pod: &Value) -> &str {
 }
 
 fn is_ready(pod: &Value) -> bool {
-    let is_true = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
-    pod["status"]["phase"] == "Succeeded" || items(&pod["status"], "conditions").any(is_true)
+    pod["status"]["phase"] == "Succeeded" || pod.is_ready()
 }
 
 /// Returns whether a container is down for a reason that says nothing about this rollout: it was lost when its node

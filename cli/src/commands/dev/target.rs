@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
+use trierarch_api::conditions::HasConditions;
 use trierarch_api::json::{at, items};
 use trierarch_client::kubeconfig;
 use trierarch_kubectl::{Globals, Session};
@@ -149,8 +150,7 @@ fn is_loopback(server: &str) -> bool {
 
 /// Returns whether the ready nodes all run on the kernel with this boot ID, which is not so behind a tunnel.
 fn runs_on_kernel(nodes: &Value, boot_id: &str) -> bool {
-    let is_true = |condition: &Value| condition["type"] == "Ready" && condition["status"] == "True";
-    let ready = Vec::from_iter(items(nodes, "items").filter(|node| items(&node["status"], "conditions").any(is_true)));
+    let ready = Vec::from_iter(items(nodes, "items").filter(|node| node.is_ready()));
     !ready.is_empty() && ready.iter().all(|node| at(node, "/status/nodeInfo/bootID") == boot_id)
 }
 

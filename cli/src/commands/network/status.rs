@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use serde::Serialize;
 use serde_json::{Value, json};
 use trierarch_api::cluster_network::{ClusterNetwork, NodeSupport, SETTINGS_ANNOTATION, SUPPORT_ANNOTATION};
+use trierarch_api::conditions::HasConditions;
 use trierarch_api::json::{at, items, or, str_field, texts};
 use trierarch_api::node_problems::Problem;
 use trierarch_client::Client;
@@ -56,11 +57,7 @@ impl NodeRow {
     }
 
     fn find_pending(&self, node: &Value, network: &ClusterNetwork) -> Option<String> {
-        let condition = |kind: &str| {
-            items(&node["status"], "conditions")
-                .find(|one| one["type"] == kind)
-                .unwrap_or(&Value::Null)
-        };
+        let condition = |kind: &str| node.condition(kind).unwrap_or(&Value::Null);
         for (kind, healthy, problem) in [
             ("Ready", true, "not ready"),
             ("NetworkUnavailable", false, "no network"),

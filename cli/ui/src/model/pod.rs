@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
+use trierarch_api::conditions::HasConditions;
 use trierarch_api::json::{at, items, or};
 
 use super::tone::Tone;
@@ -77,9 +78,7 @@ pub fn container_state(status: &Value) -> &str {
 
 /// Returns an object's condition of the given type, or null.
 pub fn condition<'o>(object: &'o Value, kind: &str) -> &'o Value {
-    items(&object["status"], "conditions")
-        .find(|condition| condition["type"] == kind)
-        .unwrap_or(&Value::Null)
+    object.condition(kind).unwrap_or(&Value::Null)
 }
 
 pub fn controller(object: &Value) -> Option<(&str, &str)> {

@@ -11,11 +11,10 @@ use crate::contracts::claims::{self, Claims};
 use crate::contracts::exposure::{self, SOURCE_RANGES_ANNOTATION};
 use crate::contracts::ingress::{Access, Assignment, HostClaims, HostOwners, INGRESSES, wildcard_of};
 use crate::contracts::node_ports::{Port, PortHolders, PortRequest, SERVICES, requesters};
-use crate::model::kind::{GroupResource, Kind};
+use crate::model::kind::Kind;
+use crate::model::resources::NODES;
 use crate::model::snapshot::Snapshot;
 use crate::values::json::{at, count, items, str_field, texts};
-
-const NODES: GroupResource = GroupResource::new("", "nodes");
 
 /// Replaces the [record of claims](claims) in an Ingress or a Service that is about to be stored. `old` is null for a
 /// new object. Other kinds are left unchanged.
@@ -234,7 +233,7 @@ fn external_ip_warning(snapshot: &dyn Snapshot, service: &Value) -> Option<Strin
 mod tests {
     use super::*;
     use crate::contracts::ingress::{CLASS, SHARE_ANNOTATION};
-    use crate::{IndexTerm, Object, Registry};
+    use crate::{GroupResource, IndexTerm, Object, Registry};
 
     struct Ingresses(Vec<Arc<Object>>);
 

@@ -9,12 +9,12 @@ use crate::contracts::{ingress, volumes};
 use crate::kinds::pod_policies::SYSTEM_PRIORITIES;
 use crate::kinds::{networking, storage};
 use crate::model::kind::{GroupResource, Kind};
+use crate::model::resources::RUNTIME_CLASSES;
 use crate::model::snapshot::Snapshot;
 use crate::model::status::ApiError;
 use crate::values::json::{ensure_object, fill, flag, has, items, members, number, or, push, set, str_field};
 
 pub const PRIORITIES: GroupResource = GroupResource::new("scheduling.k8s.io", "priorityclasses");
-const RUNTIMES: GroupResource = GroupResource::new("node.k8s.io", "runtimeclasses");
 
 /// Applies the priority and runtime classes to a pod, or assigns the default class to a claim or Ingress.
 ///
@@ -156,7 +156,7 @@ pub fn priority(classes: &[Arc<Value>], spec: &mut Value) -> Result<(), String> 
 /// # Errors
 /// Returns 403 if the pod sets an overhead of its own.
 pub fn check_overhead(snapshot: &dyn Snapshot, kind: &Kind, pod: &Value) -> Result<(), ApiError> {
-    let class = || snapshot.get(&RUNTIMES, "", pod["spec"]["runtimeClassName"].as_str()?);
+    let class = || snapshot.get(&RUNTIME_CLASSES, "", pod["spec"]["runtimeClassName"].as_str()?);
     if !has(&pod["spec"], "overhead") || class().is_some_and(|class| has(&class.value(), "overhead")) {
         return Ok(());
     }
@@ -173,7 +173,7 @@ fn apply_runtime_class(snapshot: &dyn Snapshot, spec: &mut Value) -> Result<(), 
         return Ok(());
     };
     let class = snapshot
-        .get(&RUNTIMES, "", name)
+        .get(&RUNTIME_CLASSES, "", name)
         .ok_or_else(|| format!("pod rejected: RuntimeClass {name:?} not found"))?
         .value();
     if let Some(overhead) = class["overhead"].get("podFixed") {

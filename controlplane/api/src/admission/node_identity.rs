@@ -11,6 +11,7 @@ use crate::cluster_network::WIREGUARD_ANNOTATION;
 use crate::json::{at, items, str_field};
 use crate::model::kind::GroupResource;
 use crate::model::snapshot::Snapshot;
+use crate::values::conditions::HasConditions;
 
 /// What identifies a node to its WireGuard peers.
 pub struct Identity {
@@ -48,8 +49,7 @@ impl Identity {
                 .as_str()
                 .map(str::to_owned),
             addresses: [true, false].into_iter().filter_map(first).collect(),
-            is_running: items(&node["status"], "conditions")
-                .any(|one| one["type"] == "Ready" && one["status"] == "True"),
+            is_running: node.is_ready(),
         }
     }
 

@@ -14,7 +14,8 @@ use trierarch_primitives::ip::{self, Family};
 use super::cluster_network::Ranges;
 use super::node_ports::{SERVICES, published_addresses};
 use crate::model::snapshot::Snapshot;
-use crate::values::json::{items, str_field, texts};
+use crate::values::conditions::HasConditions;
+use crate::values::json::{str_field, texts};
 
 pub const NAMESPACE: &str = "kube-system";
 /// The Service that has the [`ANNOTATION`].
@@ -247,7 +248,7 @@ impl fmt::Display for AddressRange {
 
 /// Returns the [`CONDITION`] of a Service.
 pub fn condition(service: &Value) -> Option<&Value> {
-    items(&service["status"], "conditions").find(|condition| condition["type"] == CONDITION)
+    service.condition(CONDITION)
 }
 
 /// Returns the floating addresses in a Service's status, unless another controller has replaced them.

@@ -11,9 +11,10 @@ use super::transfer;
 use super::volumes::{
     CLASSES, DIRECTORY_CREATED, DIRECTORY_PENDING, DIRECTORY_STATE, VOLUMES, built_in_node, class_name, mismatch,
 };
+use crate::Snapshot;
+use crate::model::resources::NAMESPACES;
 use crate::values::duration::duration;
 use crate::values::json::{at, has, str_field, unset};
-use crate::{GroupResource, Snapshot};
 
 /// The parameter of a storage class that sets how long the data of a deleted claim is kept.
 pub const TIME_PARAMETER: &str = "keepDeletedFor";
@@ -45,7 +46,6 @@ pub const GONE: &str = "no data of this claim is kept: it has expired, was purge
 const DEFAULT_TIME: SignedDuration = SignedDuration::from_hours(24);
 const NAME_PREFIX: &str = "kept-";
 const NAME_DIGITS: usize = 32;
-const NAMESPACES: GroupResource = GroupResource::new("", "namespaces");
 
 /// Returns the name of the kept volume that takes over from `volume`. A client can derive it from a deleted claim.
 pub fn name_for(volume: &str) -> String {

@@ -8,12 +8,13 @@ use jiff::Timestamp;
 use serde_json::Value;
 
 use super::{address_range, claims, ingress};
-use crate::model::kind::GroupResource;
 use crate::model::object::Object;
+#[doc(inline)]
+pub use crate::model::resources::SERVICES;
 use crate::model::snapshot::Snapshot;
+use crate::values::conditions::HasConditions;
 use crate::values::json::{at, has, items, number, str_field};
 
-pub const SERVICES: GroupResource = GroupResource::new("", "services");
 /// The type of the condition whose message lists the node addresses that were assigned to a Service. If the status has
 /// different addresses, another controller set them, and they are left unchanged.
 pub const ASSIGNED_CONDITION: &str = "trierarch.io/NodeAddresses";
@@ -89,8 +90,8 @@ pub fn published_addresses(object: &Value) -> String {
 
 /// Returns the addresses that were last assigned to a Service, in the format of [`published_addresses`].
 pub fn assigned_addresses(service: &Value) -> &str {
-    items(&service["status"], "conditions")
-        .find(|condition| condition["type"] == ASSIGNED_CONDITION)
+    service
+        .condition(ASSIGNED_CONDITION)
         .map_or("", |condition| str_field(condition, "message"))
 }
 

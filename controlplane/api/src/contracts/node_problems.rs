@@ -5,7 +5,8 @@
 
 use serde_json::Value;
 
-use crate::json::{items, str_field};
+use crate::json::str_field;
+use crate::values::conditions::HasConditions;
 
 /// Kubernetes' condition for a node whose network is not set up. While it is true, the node gets no new pods.
 pub const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
@@ -84,7 +85,7 @@ impl Problem {
     /// Returns the message of the condition in which a Node reports this problem, if it does.
     pub fn message(self, node: &Value) -> Option<&str> {
         let status = if self.condition() == "Ready" { "False" } else { "True" };
-        let condition = items(&node["status"], "conditions").find(|one| one["type"] == self.condition())?;
+        let condition = node.condition(self.condition())?;
         let is_listed = str_field(condition, "reason")
             .split(',')
             .any(|one| one == self.reason());

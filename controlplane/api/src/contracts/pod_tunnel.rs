@@ -8,12 +8,10 @@ use std::sync::Arc;
 
 use serde_json::Value;
 
-use crate::model::kind::GroupResource;
 use crate::model::object::Object;
+use crate::model::resources::PODS;
 use crate::model::snapshot::Snapshot;
 use crate::values::json::{items, or, str_field};
-
-const PODS: GroupResource = GroupResource::new("", "pods");
 
 /// The pod for which a master opens a tunnel. It is sent in the `Proxy-Authorization` header of `CONNECT`.
 #[derive(Clone, Debug, PartialEq, Eq)]

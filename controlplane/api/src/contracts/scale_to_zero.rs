@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::values::json::items;
+use crate::values::conditions::HasConditions;
 use crate::values::problem::{Path, Problems};
 
 /// Annotation on a Deployment: its idle time. Also the label on EndpointSlices that contains a [`Mark`].
@@ -39,7 +39,7 @@ fn checked(seconds: u64) -> Option<Duration> {
 
 /// Returns whether a Deployment has no pods because it is idle.
 pub fn is_scaled_to_zero(deployment: &Value) -> bool {
-    items(&deployment["status"], "conditions").any(|one| one["type"] == CONDITION && one["status"] == "True")
+    deployment.is_condition_true(CONDITION)
 }
 
 pub(crate) fn validate(deployment: &Value, problems: &mut Problems) {

@@ -40,15 +40,6 @@ pub struct Status {
     pub conditions: Value,
 }
 
-/// Returns whether the condition `name` has the status `True`.
-pub(crate) fn is_condition_true(conditions: &Value, name: &str) -> bool {
-    conditions
-        .as_array()
-        .into_iter()
-        .flatten()
-        .any(|condition| condition["type"] == name && condition["status"] == "True")
-}
-
 /// Returns a version's priority; greater is preferred. GA ranks above beta and beta above alpha, then higher numbers
 /// win. Names in any other format rank last.
 pub fn version_rank(version: &str) -> Option<(u8, u32, u32)> {

@@ -5,11 +5,12 @@ use std::sync::{Arc, OnceLock};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::definition::{Definition, Version, is_condition_true, version_rank};
+use super::definition::{Definition, Version, version_rank};
 use crate::constraints::Node;
 use crate::model::kind::{GroupResource, Kind, Scope, Subresource};
 use crate::model::object::Object;
 use crate::model::rules::{self, RequestFacts, Rules};
+use crate::values::conditions::is_condition_true;
 use crate::values::json::{at, has, number, or, str_field};
 use crate::values::json_path;
 

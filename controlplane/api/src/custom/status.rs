@@ -6,12 +6,13 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use super::definition::{Definition, is_condition_true};
+use super::definition::Definition;
 use super::{DEFINITIONS, FINALIZER};
 pub use crate::deprecated::custom_status::*;
 use crate::model::kind::Registry;
 use crate::model::rules::copy_field;
 use crate::model::snapshot::Snapshot;
+use crate::values::conditions::is_condition_true;
 use crate::values::json::{at, ensure_object, items, push, str_field, texts};
 use crate::values::names;
 

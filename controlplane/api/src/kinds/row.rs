@@ -5,7 +5,8 @@ use serde_json::Value;
 use crate::constraints::Checker;
 use crate::model::kind::{Kind, Scope, Subresource};
 use crate::model::rules::{Column, Rules};
-use crate::values::json::{at, items, or, str_field};
+use crate::values::conditions::HasConditions;
+use crate::values::json::{at, or};
 
 pub(super) const STATUS: &[Subresource] = &[Subresource::Status];
 pub(super) const SELECTOR: (&str, Checker) = ("meta.v1.LabelSelector", super::scheduling_validate::label_selector);
@@ -59,10 +60,7 @@ pub(super) fn join_or<'a>(texts: impl Iterator<Item = &'a str>, placeholder: &st
 
 /// Returns the first of the condition types `names` whose status is `True`.
 pub(super) fn first_true_condition<'a>(object: &Value, names: &[&'a str]) -> Option<&'a str> {
-    names.iter().copied().find(|name| {
-        items(&object["status"], "conditions")
-            .any(|condition| str_field(condition, "type") == *name && condition["status"] == "True")
-    })
+    names.iter().copied().find(|name| object.is_condition_true(name))
 }
 
 /// Appends " (default)" to the name cell if the class has `annotation` set to "true".

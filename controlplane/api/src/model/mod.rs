@@ -4,6 +4,7 @@ pub(crate) mod behaviour;
 pub mod kind;
 pub mod object;
 pub(crate) mod registry;
+pub mod resources;
 pub mod rules;
 pub mod schema;
 pub mod snapshot;

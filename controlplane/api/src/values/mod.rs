@@ -2,6 +2,7 @@
 
 pub mod age;
 pub mod binary;
+pub mod conditions;
 pub mod duration;
 pub mod formats;
 pub mod json;

@@ -9,7 +9,9 @@ use hyper::body::Incoming;
 use hyper::http::request::Builder;
 use rustls::sign::SingleCertAndKey;
 use serde_json::Value;
-use trierarch_api::{ApiError, GroupResource, Object, Reason, Snapshot as _};
+use trierarch_api::conditions::HasConditions;
+pub(super) use trierarch_api::resources::API_SERVICES;
+use trierarch_api::{ApiError, Object, Reason, Snapshot as _};
 
 use crate::apiserver::ApiServer;
 use crate::authenticate::Headers as _;
@@ -20,7 +22,6 @@ use crate::proxy::route::Route;
 use crate::proxy::{agent, upgrade};
 use crate::webhook::{Failure, trust};
 
-pub(super) const API_SERVICES: GroupResource = GroupResource::new("apiregistration.k8s.io", "apiservices");
 const DOCUMENT_TIMEOUT: Duration = Duration::from_secs(2);
 const DOCUMENT_BYTES_MAX: usize = 4 << 20;
 
@@ -63,11 +64,9 @@ pub(super) fn is_remote(server: &ApiServer, service: &Object) -> bool {
 
 /// Returns the `Available` condition, or null.
 pub(super) fn condition(service: &Object) -> Value {
-    service.spec_and_status()["status"]["conditions"]
-        .as_array()
-        .into_iter()
-        .flatten()
-        .find(|condition| condition["type"] == "Available")
+    service
+        .spec_and_status()
+        .condition("Available")
         .cloned()
         .unwrap_or_default()
 }

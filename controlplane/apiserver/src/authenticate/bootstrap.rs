@@ -4,11 +4,11 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
-use trierarch_api::{GroupResource, Snapshot};
+use trierarch_api::Snapshot;
+use trierarch_api::resources::SECRETS;
 
 use crate::authenticate::identity::User;
 
-const SECRETS: GroupResource = GroupResource::new("", "secrets");
 const DEFAULT_GROUP: &str = "system:bootstrappers";
 
 /// The two parts of a bootstrap token.

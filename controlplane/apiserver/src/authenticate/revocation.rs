@@ -8,14 +8,14 @@ use std::time::Duration;
 use jiff::Timestamp;
 use rustls_pki_types::CertificateDer;
 use tokio::sync::watch;
-use trierarch_api::{GroupResource, ObjectKey, users};
+use trierarch_api::resources::CONFIG_MAPS;
+use trierarch_api::{ObjectKey, users};
 
 use crate::apiserver::ApiServer;
 use crate::authenticate::identity::{Peer, User};
 use crate::clock;
 use crate::storage::view::object_in;
 
-const CONFIG_MAPS: GroupResource = GroupResource::new("", "configmaps");
 /// How long a connection stays open after its certificate has lost access, so that requests in progress get their
 /// responses. One of them may be the request that revoked the certificate.
 const CLOSE_DELAY: Duration = Duration::from_secs(1);

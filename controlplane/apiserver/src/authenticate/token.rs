@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
+use trierarch_api::resources::SERVICE_ACCOUNTS;
 use trierarch_api::{GroupResource, Snapshot};
 use trierarch_primitives::ExpiringCache;
 use x509_parser::prelude::FromDer as _;
@@ -19,7 +20,6 @@ use crate::authenticate::identity::User;
 use crate::clock;
 use crate::settings::ServiceAccountKeys;
 
-const ACCOUNTS: GroupResource = GroupResource::new("", "serviceaccounts");
 /// The total length of the tokens whose claims are remembered, which is about two thousand tokens of pods.
 const VERIFIED_BYTES_MAX: usize = 2 << 20;
 const VERIFIED_LIFETIME: Duration = Duration::from_secs(600);
@@ -330,7 +330,7 @@ fn check_bound_objects(snapshot: &dyn Snapshot, claims: &Claims, now: jiff::Time
         }
         Ok(())
     };
-    exists(ACCOUNTS, &private.namespace, &private.serviceaccount)?;
+    exists(SERVICE_ACCOUNTS, &private.namespace, &private.serviceaccount)?;
     if let Some(pod) = &private.pod {
         exists(GroupResource::new("", "pods"), &private.namespace, pod)?;
     }

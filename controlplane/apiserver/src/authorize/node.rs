@@ -6,15 +6,14 @@ use std::sync::Arc;
 
 use trierarch_api::json::items;
 use trierarch_api::kinds::certificates::POD_CERTIFICATE_REQUESTS;
-use trierarch_api::{GroupResource, IndexTerm, Object, Snapshot, ingress};
+use trierarch_api::resources::PODS;
+use trierarch_api::{IndexTerm, Object, Snapshot, ingress};
 
 use crate::authenticate::identity::User;
 use crate::authorize::references::references;
 use crate::authorize::{Decision, node_gateways, node_storage, policy};
 use crate::message::request_info::RequestInfo;
 use crate::pipeline::pod_admission::is_mirror;
-
-const PODS: GroupResource = GroupResource::new("", "pods");
 
 /// Returns the node authorizer's decision, or `None` if the caller is not a node or the request is not for a resource.
 /// RBAC alone decides those requests.
@@ -182,7 +181,7 @@ fn pods(snapshot: &dyn Snapshot, node: &str, namespace: &str) -> Vec<Arc<Object>
 #[cfg(test)]
 mod tests {
     use serde_json::{Value, json};
-    use trierarch_api::Registry;
+    use trierarch_api::{GroupResource, Registry};
 
     use super::*;
     use crate::message::request_info::Options;

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use serde::Deserialize;
-use trierarch_api::{GroupResource, Object, Snapshot};
+pub(crate) use trierarch_api::resources::{CLUSTER_ROLE_BINDINGS, CLUSTER_ROLES, ROLE_BINDINGS, ROLES};
+use trierarch_api::{Object, Snapshot};
 
 use crate::authenticate::identity::{AUTHENTICATED, User};
 use crate::authorize::Decision;
@@ -14,10 +15,6 @@ pub use crate::deprecated::authorize_rbac::*;
 use crate::message::request_info::RequestInfo;
 
 pub(crate) const GROUP: &str = "rbac.authorization.k8s.io";
-pub(crate) const CLUSTER_ROLES: GroupResource = GroupResource::new(GROUP, "clusterroles");
-pub(crate) const CLUSTER_ROLE_BINDINGS: GroupResource = GroupResource::new(GROUP, "clusterrolebindings");
-pub(crate) const ROLES: GroupResource = GroupResource::new(GROUP, "roles");
-pub(crate) const ROLE_BINDINGS: GroupResource = GroupResource::new(GROUP, "rolebindings");
 
 /// A rule that allows any of its verbs on any of its resources or paths.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, serde::Serialize)]

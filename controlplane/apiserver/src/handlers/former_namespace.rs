@@ -3,16 +3,14 @@
 //! earlier pod that had the name of one of its own. A watch does not continue into a later namespace of the same name.
 
 use bytes::Bytes;
-use trierarch_api::{GroupResource, ObjectKey};
+use trierarch_api::ObjectKey;
+use trierarch_api::resources::{NAMESPACES, PODS};
 use trierarch_raft::{Revision, View};
 
 use crate::authenticate::identity::MASTERS;
 use crate::message::call::AuthorizedRequest;
 use crate::message::request_info::RequestInfo;
 use crate::storage::view::StoreSnapshot;
-
-const NAMESPACES: GroupResource = GroupResource::new("", "namespaces");
-const PODS: GroupResource = GroupResource::new("", "pods");
 
 /// The namespace in which a watch was authorized.
 pub(super) struct WatchedNamespace {

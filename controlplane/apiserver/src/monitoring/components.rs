@@ -9,7 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
-use trierarch_api::{ApiError, GroupResource, Kind, Object};
+pub(crate) use trierarch_api::resources::COMPONENT_STATUSES as STATUSES;
+use trierarch_api::{ApiError, Kind, Object};
 use trierarch_raft::{Cause, Guard, Op, Store, StoreError, Term, Txn, TxnId, View};
 
 use crate::handlers::list::Selection;
@@ -18,7 +19,6 @@ use crate::message::negotiate::Form;
 use crate::message::table::{self, Include};
 use crate::pipeline::encode;
 
-pub(crate) const STATUSES: GroupResource = GroupResource::new("", "componentstatuses");
 const STARTED_KEY: Bytes = Bytes::from_static(b"~leader/components-started");
 const TIMEOUT: Duration = Duration::from_secs(2);
 

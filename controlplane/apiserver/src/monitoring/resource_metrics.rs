@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use http_body_util::{BodyExt as _, Limited};
 use serde_json::{Value, json};
 use trierarch_api::json::{at, items, number};
+use trierarch_api::resources::NODES;
 use trierarch_api::{ApiError, GroupResource, LabelSelector, Object, Reason, Snapshot as _};
 
 use crate::aggregation;
@@ -19,7 +20,6 @@ use crate::proxy::agent;
 
 pub(crate) const GROUP: &str = "metrics.k8s.io";
 pub(crate) const VERSION: &str = "v1beta1";
-const NODES: GroupResource = GroupResource::new("", "nodes");
 const CONCURRENT_AGENTS_MAX: usize = 64;
 /// A node that does not respond within this time is omitted.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(3);

@@ -5,10 +5,9 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 use trierarch_api::admission::{classes, limit_range, pod_security};
 use trierarch_api::json::{push, texts};
+use trierarch_api::resources::{NAMESPACES, SIGNING_REQUESTS};
 use trierarch_api::status::Cause;
-use trierarch_api::{
-    ApiError, GroupResource, Kind, Object, ObjectKey, SigningRequest, Snapshot, Subresource, kept, volumes,
-};
+use trierarch_api::{ApiError, Kind, Object, ObjectKey, SigningRequest, Snapshot, Subresource, kept, volumes};
 
 use crate::apiserver::ApiServer;
 use crate::authenticate::identity::MASTERS;
@@ -18,8 +17,6 @@ use crate::pipeline::plugins::{network_settings, owner_permissions};
 use crate::pipeline::{Ctx, certificates, metadata, node_restriction, pod_admission, role_escalation};
 use crate::storage::view::StoreSnapshot;
 
-const NAMESPACES: GroupResource = GroupResource::new("", "namespaces");
-const REQUESTS: GroupResource = GroupResource::new("certificates.k8s.io", "certificatesigningrequests");
 /// Namespaces that cannot be deleted.
 const UNDELETABLE_NAMESPACES: [&str; 3] = ["default", "kube-system", "kube-public"];
 
@@ -254,7 +251,11 @@ fn check_csr_subject(request: &Value) -> Result<(), ApiError> {
     match SigningRequest::read(&String::from_utf8_lossy(&pem)) {
         Ok(content) if content.subject.organizations.iter().any(|group| group == MASTERS) => {
             let why = format!("use of {SIGNER} signer with {MASTERS} group is not allowed");
-            Err(ApiError::forbidden(&REQUESTS, metadata::text(request, "name"), &why))
+            Err(ApiError::forbidden(
+                &SIGNING_REQUESTS,
+                metadata::text(request, "name"),
+                &why,
+            ))
         }
         _ => Ok(()),
     }
@@ -292,13 +293,13 @@ pub fn validate_update(
     if kind.group == "rbac.authorization.k8s.io" && sub.is_none() && grants(new) != grants(old) {
         role_escalation::check(server, snapshot, ctx, kind, new)?;
     }
-    if kind.is(&REQUESTS)
+    if kind.is(&SIGNING_REQUESTS)
         && sub == Some(Subresource::Approval)
         && new["status"]["conditions"] != old["status"]["conditions"]
     {
         check_signer_permission(server, ctx, new, "approve")?;
     }
-    if kind.is(&REQUESTS)
+    if kind.is(&SIGNING_REQUESTS)
         && sub == Some(Subresource::Status)
         && new["status"]["certificate"] != old["status"]["certificate"]
     {
@@ -317,7 +318,7 @@ fn check_signer_permission(server: &ApiServer, ctx: &Ctx, request: &Value, verb:
         return Ok(());
     }
     Err(ApiError::forbidden(
-        &REQUESTS,
+        &SIGNING_REQUESTS,
         metadata::text(request, "name"),
         &format!("user not permitted to {verb} requests with signerName {signer:?}"),
     ))

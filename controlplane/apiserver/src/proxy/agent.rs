@@ -12,7 +12,8 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
-use trierarch_api::{ApiError, GroupResource, Kind, Object, Path, Problems, Reason, Snapshot as _};
+use trierarch_api::resources::{NODES, PODS};
+use trierarch_api::{ApiError, Kind, Object, Path, Problems, Reason, Snapshot as _};
 use trierarch_transport::connection::Http1;
 
 use crate::apiserver::ApiServer;
@@ -22,8 +23,6 @@ use crate::message::call::{ApiResponse, AuthorizedRequest, Body};
 use crate::message::request_info::percent;
 use crate::storage::view::StoreSnapshot;
 
-const PODS: GroupResource = GroupResource::new("", "pods");
-const NODES: GroupResource = GroupResource::new("", "nodes");
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const PORT_DEFAULT: u16 = 10250;
 /// The maximum number of bytes that are read ahead from a backend's response.

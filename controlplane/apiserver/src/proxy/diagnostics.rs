@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use http_body_util::{BodyExt as _, Limited};
-use trierarch_api::{ApiError, GroupResource, Reason, Snapshot as _, diagnostics};
+use trierarch_api::resources::PODS;
+use trierarch_api::{ApiError, Reason, Snapshot as _, diagnostics};
 
 use super::agent;
 use crate::message::call::{ApiResponse, AuthorizedRequest};
 
-const PODS: GroupResource = GroupResource::new("", "pods");
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
 /// Requests for logs have no deadline of their own.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -8,7 +8,8 @@ use http_body_util::{Either, Full};
 use rand::RngExt as _;
 use serde_json::Value;
 use trierarch_api::pod_tunnel::TunnelPod;
-use trierarch_api::{ApiError, GroupResource, IndexTerm, Object, Reason, Snapshot as _, pod_tunnel};
+use trierarch_api::resources::{ENDPOINT_SLICES, PODS, SERVICES};
+use trierarch_api::{ApiError, IndexTerm, Object, Reason, Snapshot as _, pod_tunnel};
 
 use crate::apiserver::ApiServer;
 use crate::authenticate::Headers as _;
@@ -18,10 +19,6 @@ use crate::proxy::agent::{self, AgentStream, Endpoint};
 use crate::proxy::links::{Page, ProxyLocation};
 use crate::proxy::tunnel::{self, Tunnel};
 use crate::storage::view::StoreSnapshot;
-
-const PODS: GroupResource = GroupResource::new("", "pods");
-const SERVICES: GroupResource = GroupResource::new("", "services");
-const SLICES: GroupResource = GroupResource::new("discovery.k8s.io", "endpointslices");
 
 /// Headers that apply to a single connection and are not forwarded.
 pub(crate) const HOP_BY_HOP: [&str; 9] = [
@@ -205,7 +202,7 @@ pub(crate) fn service(
         })?;
     let port_name = wanted["name"].as_str().unwrap_or_default();
     let mut found: Vec<(String, String, u16, Option<Arc<Object>>)> = Vec::new();
-    for slice in snapshot.by_term(&SLICES, Some(namespace), &IndexTerm::Service(name.to_owned())) {
+    for slice in snapshot.by_term(&ENDPOINT_SLICES, Some(namespace), &IndexTerm::Service(name.to_owned())) {
         let slice = slice.value();
         let port = slice["ports"]
             .as_array()

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use trierarch_api::conditions::HasConditions;
 use trierarch_api::pod_tunnel::TunnelPod;
-use trierarch_api::{ApiError, GroupResource, Reason, Snapshot as _};
+use trierarch_api::resources::NODES;
+use trierarch_api::{ApiError, Reason, Snapshot as _};
 use trierarch_transport::{Rewound, authority, upgrade};
 
 use crate::apiserver::ApiServer;
@@ -65,16 +67,9 @@ pub(crate) async fn open_to_pod(
 /// # Errors
 /// Returns 503 if no node is ready.
 pub fn any_ready(snapshot: &StoreSnapshot) -> Result<Endpoint, ApiError> {
-    let ready = |node: &std::sync::Arc<trierarch_api::Object>| {
-        let value = node.value();
-        value["status"]["conditions"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
-    };
+    let ready = |node: &std::sync::Arc<trierarch_api::Object>| node.value().is_ready();
     snapshot
-        .list(&GroupResource::new("", "nodes"), None)
+        .list(&NODES, None)
         .iter()
         .filter(|node| ready(node))
         .find_map(|node| agent::endpoint_of(node))

@@ -7,14 +7,14 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use trierarch_api::custom::DEFINITIONS;
 use trierarch_api::custom::definition::Definition;
+use trierarch_api::resources::API_SERVICES;
 use trierarch_api::snapshot::Change;
-use trierarch_api::{GroupResource, Kind, Object, ObjectKey, Registry, Snapshot};
+use trierarch_api::{Kind, Object, ObjectKey, Registry, Snapshot};
 
 use crate::action::{Action, Plan};
 use crate::keys;
 use crate::runner::{Context, Controller};
 
-const API_SERVICES: GroupResource = GroupResource::new("apiregistration.k8s.io", "apiservices");
 const MANAGED_LABEL: &str = "kube-aggregator.kubernetes.io/automanaged";
 
 pub(crate) struct ApiServices(pub(crate) Arc<Registry>);

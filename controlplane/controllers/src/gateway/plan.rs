@@ -8,6 +8,7 @@ use std::sync::Arc;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 use trierarch_api::custom::DEFINITIONS;
+pub(super) use trierarch_api::resources::SECRETS;
 use trierarch_api::{GroupResource, Object, ObjectKey, Snapshot, Subresource};
 use trierarch_gateway::{self as gateway, CLASS_NAME, GATEWAY_CLASSES, GATEWAYS, Lookup, Name, Objects, RESOURCES};
 
@@ -19,7 +20,6 @@ use crate::resources::{CONFIG_MAPS, NAMESPACES, SERVICES};
 use crate::runner::Context;
 
 pub(super) const CLASS_DEFINITION: &str = "gatewayclasses.gateway.networking.k8s.io";
-pub(super) const SECRETS: GroupResource = GroupResource::new("", "secrets");
 
 /// The result of resolving all objects once.
 #[derive(Default)]

@@ -5,6 +5,7 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde_json::Value;
 use trierarch_api::Object;
+use trierarch_api::conditions::HasConditions;
 use trierarch_api::json::items;
 
 /// Returns `status.phase`, or an empty string if it is not set.
@@ -29,10 +30,7 @@ pub(crate) fn node(pod: &Value) -> &str {
 
 /// Returns the condition of type `name` from any object with `status.conditions`.
 pub(crate) fn condition<'a>(object: &'a Value, name: &str) -> Option<&'a Value> {
-    object["status"]["conditions"]
-        .as_array()?
-        .iter()
-        .find(|condition| condition["type"] == name)
+    object.condition(name)
 }
 
 /// Returns whether the object's `status.conditions` has a condition of type `name` whose status is `True`.

@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use serde_json::json;
 use trierarch_api::admission::type_check;
+use trierarch_api::resources::VALIDATING_POLICIES;
 use trierarch_api::snapshot::Change;
-use trierarch_api::{GroupResource, ObjectKey, Registry, Snapshot};
+use trierarch_api::{ObjectKey, Registry, Snapshot};
 
 use crate::action::{Plan, StatusWrite};
 use crate::keys;
 use crate::runner::{Context, Controller};
-
-const POLICIES: GroupResource = GroupResource::new("admissionregistration.k8s.io", "validatingadmissionpolicies");
 
 pub(crate) struct PolicyStatus(pub(crate) Arc<Registry>);
 
@@ -21,11 +20,11 @@ impl Controller for PolicyStatus {
     }
 
     fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
-        keys::all(view, &POLICIES, None)
+        keys::all(view, &VALIDATING_POLICIES, None)
     }
 
     fn wake(&self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
-        keys.extend(keys::changed(change, &POLICIES));
+        keys.extend(keys::changed(change, &VALIDATING_POLICIES));
     }
 
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {

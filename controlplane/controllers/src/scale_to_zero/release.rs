@@ -3,11 +3,11 @@
 
 use jiff::Timestamp;
 use serde_json::Value;
-use trierarch_api::{GroupResource, Object, Snapshot};
+pub(super) use trierarch_api::resources::SECRETS;
+use trierarch_api::{Object, Snapshot};
 
 use crate::action::Plan;
 
-pub(super) const SECRETS: GroupResource = GroupResource::new("", "secrets");
 const OWNER_LABEL: &str = "owner";
 /// A Helm process that is killed leaves its release pending for ever.
 const PENDING_SECONDS_MAX: i64 = 3600;

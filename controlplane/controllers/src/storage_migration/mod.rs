@@ -10,6 +10,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use trierarch_api::custom::DEFINITIONS;
 use trierarch_api::json::{at, items};
+use trierarch_api::resources::MIGRATIONS;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{GroupResource, Kind, Object, ObjectKey, Registry, Snapshot, Subresource, Verb};
 
@@ -18,7 +19,6 @@ use crate::cluster::PatchKind;
 use crate::runner::{Context, Controller};
 use crate::{conditions, keys};
 
-const MIGRATIONS: GroupResource = GroupResource::new("storagemigration.k8s.io", "storageversionmigrations");
 const BATCH_MAX: usize = 500;
 /// The pause between batches, and between looks for a missing resource.
 const PAUSE: Duration = Duration::from_secs(1);

@@ -4,12 +4,11 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use trierarch_api::json::members;
-use trierarch_api::{GroupResource, LabelSelector, Object};
+pub(crate) use trierarch_api::resources::BUDGETS;
+use trierarch_api::{LabelSelector, Object};
 
 use crate::placed_labels::PlacedLabels;
 use crate::pod::PodInfo;
-
-pub(crate) const BUDGETS: GroupResource = GroupResource::new("policy", "poddisruptionbudgets");
 
 /// The budgets, by namespace and name.
 #[derive(Clone, Debug, Default)]

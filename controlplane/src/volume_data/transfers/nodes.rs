@@ -3,6 +3,7 @@
 use std::cmp::Reverse;
 
 use serde_json::Value;
+use trierarch_api::conditions::HasConditions;
 use trierarch_api::json::{at, flag, has, items, str_field};
 use trierarch_api::pod_resources::{Side, quantity, total};
 use trierarch_api::volumes::{CLAIMS, SELECTED_NODE};
@@ -16,8 +17,7 @@ pub(super) const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 const REASONS_MAX: usize = 5;
 
 pub(crate) fn is_ready(node: &Object) -> bool {
-    items(&node.value()["status"], "conditions")
-        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+    node.value().is_ready()
 }
 
 /// Returns whether an administrator has declared that a node runs nothing.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use serde_json::Value;
 use tokio::net::TcpStream;
+use trierarch_api::conditions::HasConditions;
 use trierarch_api::json::{at, items, str_field};
 use trierarch_client::{Client, Request};
 
@@ -71,9 +72,7 @@ pub(super) async fn unreachable_from_master(client: &Client, nodes: &Value) -> V
 
 /// Returns the names of the ready nodes that run our agent. A simulated node has no port.
 fn ready_agents(nodes: &Value) -> impl Iterator<Item = &str> {
-    let is_ready = |node: &&Value| {
-        items(&node["status"], "conditions").any(|one| one["type"] == "Ready" && one["status"] == "True")
-    };
+    let is_ready = |node: &&Value| node.is_ready();
     items(nodes, "items")
         .filter(is_ready)
         .filter(|node| {

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, anyhow, bail};
 use jiff::Timestamp;
 use serde_json::Value;
+use trierarch_api::conditions::HasConditions;
 use trierarch_client::{Client, Request, kubeconfig};
 use trierarch_controlplane::join::load_membership;
 
@@ -274,17 +275,13 @@ async fn check_readiness(client: &Client, since: Timestamp) -> Readiness {
             .filter(|member| member["role"] == "Voter")
             .count(),
         nodes: items(&nodes, "items")
-            .filter(|node| is_ready(node) && is_alive(&node["metadata"]["name"], &leases, since))
+            .filter(|node| node.is_ready() && is_alive(&node["metadata"]["name"], &leases, since))
             .count(),
     }
 }
 
 fn items<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> + use<'a> {
     value[field].as_array().into_iter().flatten()
-}
-
-fn is_ready(node: &Value) -> bool {
-    items(&node["status"], "conditions").any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
 }
 
 /// Returns `true` if the node has renewed its Lease since `since`. The Ready condition is not enough: it stays true

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 use trierarch_api::cluster_network::WIREGUARD_ANNOTATION;
-use trierarch_api::json::items;
+use trierarch_api::conditions::HasConditions;
 use trierarch_api::{names, users};
 use trierarch_client::{Client, PatchKind};
 use trierarch_console::output;
@@ -27,7 +27,7 @@ pub async fn run(data_dir: &Path, name: &str, force: bool) -> anyhow::Result<()>
         Err(error) if error.is_not_found() => Value::Null,
         node => node.with_context(|| format!("cannot read the node {name}"))?,
     };
-    let is_ready = items(&node["status"], "conditions").any(|each| each["type"] == "Ready" && each["status"] == "True");
+    let is_ready = node.is_ready();
     ensure!(
         force || !is_ready,
         "the node {name} is ready, and would lose its connection to the masters: pass --force to revoke it anyway"

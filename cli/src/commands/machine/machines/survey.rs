@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
+use trierarch_api::conditions::HasConditions;
 use trierarch_api::json::items;
 use trierarch_client::{Client, Config, Request};
 use trierarch_raft::{MemberRole, Status};
@@ -75,8 +76,7 @@ pub(super) async fn machines(client: &Client, skipped: &[String]) -> anyhow::Res
         );
         machine.name = name;
         machine.roles.push(Role::Agent);
-        let is_ready =
-            items(&node["status"], "conditions").any(|one| one["type"] == "Ready" && one["status"] == "True");
+        let is_ready = node.is_ready();
         if !is_ready && !is_skipped {
             machine.problem.get_or_insert("its node is not ready".to_owned());
         }

@@ -16,14 +16,12 @@ use crate::contracts::ingress::{
     after_auth_route, auth_problem, is_ours, problems,
 };
 use crate::contracts::node_ports::SERVICES;
-use crate::model::kind::GroupResource;
 use crate::model::object::Object;
+use crate::model::resources::{ENDPOINT_SLICES, SECRETS};
 use crate::model::snapshot::{IndexTerm, Snapshot};
 use crate::service_cidr::{self, SERVICE_CIDRS};
 use crate::values::json::{at, has, items, members, or, str_field};
 
-const SECRETS: GroupResource = GroupResource::new("", "secrets");
-const SLICES: GroupResource = GroupResource::new("discovery.k8s.io", "endpointslices");
 /// The maximum number of objects or paths that one check looks at.
 const CHECKED_MAX: usize = 64;
 
@@ -69,7 +67,7 @@ pub fn unusable_endpoints(snapshot: &dyn Snapshot, service: &Value) -> Option<St
         return None;
     }
     let (namespace, name) = (at(service, "/metadata/namespace"), at(service, "/metadata/name"));
-    let slices = snapshot.by_term(&SLICES, Some(namespace), &IndexTerm::Service(name.to_owned()));
+    let slices = snapshot.by_term(&ENDPOINT_SLICES, Some(namespace), &IndexTerm::Service(name.to_owned()));
     let families = served_families(snapshot, &service["spec"]);
     let is_unusable = !slices.is_empty()
         && slices

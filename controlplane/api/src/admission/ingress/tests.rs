@@ -2,7 +2,7 @@ use serde_json::json;
 
 use super::*;
 use crate::contracts::ingress::CLASS;
-use crate::model::kind::Kind;
+use crate::model::kind::{GroupResource, Kind};
 
 struct Stored(Vec<(GroupResource, Arc<Object>)>);
 
@@ -58,7 +58,7 @@ fn cluster() -> Stored {
         (SERVICES, "a/foreign", alias("sso.b.svc.cluster.local")),
         (SERVICES, "a/outside", alias("example.org")),
         (SERVICES, "a/cycle", alias("cycle.a.svc")),
-        (SLICES, "a/named", slice),
+        (ENDPOINT_SLICES, "a/named", slice),
         (SECRETS, "a/users", json!({"data": {"auth": "eA=="}})),
         (
             SECRETS,

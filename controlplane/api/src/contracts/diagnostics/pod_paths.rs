@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::cluster_network::SUPPORT_ANNOTATION;
-use crate::json::{at, has, items};
+use crate::json::{at, has};
 use crate::node_problems;
+use crate::values::conditions::HasConditions;
 
 /// The first path segment on the agent's port. The names of the nodes follow, separated by commas.
 pub const AGENT_ROUTE: &str = "podPaths";
@@ -50,7 +51,7 @@ pub fn path(node: &str, nodes: &[&str]) -> String {
 pub fn takes_part(node: &Value) -> bool {
     has(&node["metadata"]["annotations"], SUPPORT_ANNOTATION)
         && !at(node, "/spec/podCIDR").is_empty()
-        && items(&node["status"], "conditions").any(|one| one["type"] == "Ready" && one["status"] == "True")
+        && node.is_ready()
         && node_problems::reported(node).all(|(problem, _)| !problem.is_blocking())
 }
 

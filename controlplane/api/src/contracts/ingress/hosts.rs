@@ -8,8 +8,8 @@ use serde_json::Value;
 
 use super::is_ours;
 use crate::contracts::claims;
-use crate::model::kind::GroupResource;
 use crate::model::object::Object;
+use crate::model::resources::NAMESPACES;
 use crate::model::snapshot::Snapshot;
 use crate::values::json::{at, count, has, items, or, str_field, texts};
 
@@ -19,7 +19,6 @@ pub const SHARE_ANNOTATION: &str = "trierarch.io/share-hosts-with";
 pub const ASSIGN_ANNOTATION: &str = "trierarch.io/hosts";
 /// The name of the claim on requests for hosts that no rule names.
 pub const ANY_HOST: &str = "*";
-const NAMESPACES: GroupResource = GroupResource::new("", "namespaces");
 /// The maximum number of refused hosts that are reported for one Ingress.
 const REPORTED_MAX: usize = 8;
 

@@ -8,6 +8,7 @@ use crate::kinds::row::{CREATED_COLUMN, STATUS, cells, cluster, first_true_condi
 use crate::model::kind::Kind;
 use crate::model::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, Rules, count_generation, drop_status};
 use crate::values::age::age;
+use crate::values::conditions::HasConditions;
 use crate::values::json::{at, count, ensure_object, fill, flag, has, items, str_field, texts, unset};
 use crate::values::problem::{Path, Problems};
 
@@ -122,8 +123,8 @@ const API_SERVICE: Rules = Rules {
         let service = object["spec"]
             .get("service")
             .map(|service| format!("{}/{}", str_field(service, "namespace"), str_field(service, "name")));
-        let available = items(&object["status"], "conditions")
-            .find(|condition| condition["type"] == "Available")
+        let available = object
+            .condition("Available")
             .map(|condition| match str_field(condition, "status") {
                 "True" => "True".to_owned(),
                 other => format!("{other} ({})", str_field(condition, "reason")),

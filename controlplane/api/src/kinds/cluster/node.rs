@@ -6,6 +6,7 @@ use serde_json::Value;
 use crate::kinds::node_validate;
 use crate::model::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules, as_given};
 use crate::values::age;
+use crate::values::conditions::HasConditions;
 use crate::values::json::{count, flag, items, members, object_field_mut, or, set, str_field};
 
 /// The rules for Nodes.
@@ -78,8 +79,8 @@ fn address<'a>(node: &'a Value, kind: &str) -> &'a str {
 
 fn cells(node: &Value, now: Timestamp) -> Vec<Value> {
     let info = &node["status"]["nodeInfo"];
-    let mut status = items(&node["status"], "conditions")
-        .find(|condition| condition["type"] == "Ready")
+    let mut status = node
+        .condition("Ready")
         .map_or("Unknown", |condition| {
             if condition["status"] == "True" {
                 "Ready"

@@ -9,7 +9,8 @@ use super::row::{STATUS, cells, cluster, text_or};
 use crate::model::kind::{GroupResource, Kind};
 use crate::model::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules};
 use crate::values::age::age;
-use crate::values::json::{at, ensure_object, fill, fill_number, items, object_field_mut, or};
+use crate::values::conditions::HasConditions;
+use crate::values::json::{at, ensure_object, fill, fill_number, object_field_mut, or};
 
 /// The API group of both kinds.
 pub const GROUP: &str = "flowcontrol.apiserver.k8s.io";
@@ -48,7 +49,7 @@ const FLOW_SCHEMA: Rules = Rules {
         Column::new("MissingPL", "string", "Whether the priority level does not exist."),
     ],
     cells: |schema, now| {
-        let dangling = items(&schema["status"], "conditions").find(|condition| condition["type"] == DANGLING);
+        let dangling = schema.condition(DANGLING);
         cells![
             schema,
             at(schema, "/spec/priorityLevelConfiguration/name"),

@@ -23,6 +23,7 @@ use crate::model::rules::{
     AGE_COLUMN, Column, NAME_COLUMN, RequestFacts, Rules, bump_generation, copy_field, keep_status,
 };
 use crate::values::age;
+use crate::values::conditions::is_condition_true;
 use crate::values::json::{
     ensure_object, fill, flag, has, items, items_mut, number, object_field_mut, or, set, str_field,
 };
@@ -247,10 +248,6 @@ fn field(pod: &Value, name: &str) -> Option<String> {
     }
 }
 
-fn condition_is_true(status: &Value, kind: &str) -> bool {
-    items(status, "conditions").any(|condition| condition["type"] == kind && condition["status"] == "True")
-}
-
 fn terminated_reason(terminated: &Value) -> String {
     match (str_field(terminated, "reason"), number(terminated, "signal")) {
         ("", 0) => format!("ExitCode:{}", number(terminated, "exitCode")),
@@ -323,7 +320,7 @@ fn summary(pod: &Value) -> Summary {
         initializing = true;
         break;
     }
-    if !initializing || condition_is_true(status, "Initialized") {
+    if !initializing || is_condition_true(&status["conditions"], "Initialized") {
         out.restarts = sidecar_restarts;
         out.last_restart = sidecar_last;
         let (mut running, mut error) = (false, String::new());
@@ -345,7 +342,7 @@ fn summary(pod: &Value) -> Summary {
             }
         }
         if out.reason == "Completed" {
-            if running && condition_is_true(status, "Ready") {
+            if running && is_condition_true(&status["conditions"], "Ready") {
                 "Running".clone_into(&mut out.reason);
             } else if !error.is_empty() {
                 out.reason = error;

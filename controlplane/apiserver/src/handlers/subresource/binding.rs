@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use trierarch_api::resources::PODS;
 use trierarch_api::{
     ApiError, GroupResource, IndexTerm, Object, ObjectKey, Subresource, decode as schema_decode, names, object,
 };
@@ -13,8 +14,6 @@ use crate::message::call::{ApiResponse, AuthorizedRequest};
 use crate::pipeline::commit::{Expect, ExtraTxnOps, Handling, Outcome, Put, STORED_BYTES_MAX};
 use crate::pipeline::{Ctx, decode, metadata};
 use crate::storage::view::object_of;
-
-const PODS: GroupResource = GroupResource::new("", "pods");
 
 /// Handles `POST` of `pods/NAME/binding`.
 pub(crate) async fn request(authorized: &AuthorizedRequest<'_>) -> Result<ApiResponse, ApiError> {

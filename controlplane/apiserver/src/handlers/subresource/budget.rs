@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
-use trierarch_api::json::{items, number};
+use trierarch_api::conditions::is_condition_true;
+use trierarch_api::json::number;
+use trierarch_api::resources::BUDGETS;
 use trierarch_api::status::Cause;
-use trierarch_api::{ApiError, GroupResource, LabelSelector, Object, Reason, Snapshot};
-
-const BUDGETS: GroupResource = GroupResource::new("policy", "poddisruptionbudgets");
+use trierarch_api::{ApiError, LabelSelector, Object, Reason, Snapshot};
 
 /// Returns the budget to charge for a pod's eviction and the patch for its status, or `None` if no budget needs to be
 /// charged.
@@ -49,8 +49,7 @@ pub(super) fn charge(
         "observedGeneration",
     ]
     .map(|field| number(&value["status"], field));
-    let is_ready =
-        items(pod_status, "conditions").any(|condition| condition["type"] == "Ready" && condition["status"] == "True");
+    let is_ready = is_condition_true(&pod_status["conditions"], "Ready");
     let why = if !is_ready
         && (value["spec"]["unhealthyPodEvictionPolicy"] == "AlwaysAllow" || (1..=healthy).contains(&desired))
     {

@@ -4,6 +4,7 @@
 //! the masters' registry. This module, not the node, sets the audience, maximum lifetime and binding of that token.
 
 use serde_json::{Value, json};
+use trierarch_api::resources::SERVICE_ACCOUNTS;
 use trierarch_api::{ApiError, GroupResource, Kind, Path, Problems, Snapshot as _, Subresource};
 
 use crate::authenticate::token::{Audiences, Claims, Private, Reference};
@@ -12,7 +13,6 @@ use crate::message::request_info::RequestInfo;
 use crate::pipeline::node_restriction::{self, NodeTokenRequest};
 use crate::pipeline::{Ctx, decode, metadata};
 
-const ACCOUNTS: GroupResource = GroupResource::new("", "serviceaccounts");
 const SECONDS_DEFAULT: i64 = 3600;
 const SECONDS_MIN: i64 = 600;
 const SECONDS_MAX: i64 = 1 << 32;
@@ -61,8 +61,8 @@ pub(crate) async fn request(authorized: &AuthorizedRequest<'_>) -> Result<ApiRes
         }
     }
     let account = snapshot
-        .get(&ACCOUNTS, namespace, name)
-        .ok_or_else(|| ApiError::not_found(&ACCOUNTS, name))?;
+        .get(&SERVICE_ACCOUNTS, namespace, name)
+        .ok_or_else(|| ApiError::not_found(&SERVICE_ACCOUNTS, name))?;
     check_name(&token_request, name)?;
     check_expiration(seconds)?;
     let seconds_max = authorized.server.settings.token_seconds_max.max(SECONDS_MIN);
@@ -181,7 +181,7 @@ fn own_node_reference(node: &str, requested: &Value) -> Result<Value, ApiError> 
         return Ok(requested.clone());
     }
     Err(ApiError::forbidden(
-        &ACCOUNTS,
+        &SERVICE_ACCOUNTS,
         PULLER.1,
         "node requested token for pulling images that is not bound to itself",
     ))

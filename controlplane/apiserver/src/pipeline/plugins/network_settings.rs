@@ -4,7 +4,8 @@ use bytes::Bytes;
 use serde_json::Value;
 use trierarch_api::admission::network_settings::{Cluster, read};
 use trierarch_api::cluster_network::{CONFIG_MAP, NAMESPACE, holds_settings};
-use trierarch_api::{ApiError, GroupResource, Kind, Object};
+use trierarch_api::resources::CONFIG_MAPS;
+use trierarch_api::{ApiError, Kind, Object};
 use trierarch_raft::Op;
 
 use crate::apiserver::{ApiServer, store_error};
@@ -13,8 +14,6 @@ use crate::network::{self, RECORD_KEY, STORE_FORMAT};
 use crate::pipeline::Ctx;
 use crate::pipeline::commit::ExtraTxnOps;
 use crate::storage::view::StoreSnapshot;
-
-const CONFIG_MAPS: GroupResource = GroupResource::new("", "configmaps");
 
 fn forbidden(why: &str) -> ApiError {
     ApiError::forbidden(&CONFIG_MAPS, CONFIG_MAP, why)

@@ -4,13 +4,12 @@ use serde_json::Value;
 use trierarch_api::admission::node_identity::Identity;
 use trierarch_api::cluster_network::SETTINGS_ANNOTATION;
 use trierarch_api::json::{at, has, unset};
-use trierarch_api::{ApiError, GroupResource, Kind};
+use trierarch_api::resources::NODES;
+use trierarch_api::{ApiError, Kind};
 
 use crate::apiserver::ApiServer;
 use crate::pipeline::Ctx;
 use crate::storage::view::StoreSnapshot;
-
-const NODES: GroupResource = GroupResource::new("", "nodes");
 
 /// Overrides what a client writes to the annotation with the settings. A refusal would break the clients that replace
 /// all annotations, or that create a Node from a saved copy. `old` is null for a new Node.

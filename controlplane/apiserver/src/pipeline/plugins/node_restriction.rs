@@ -4,8 +4,9 @@
 use base64::Engine as _;
 use serde_json::Value;
 use trierarch_api::kept::keeper;
+use trierarch_api::resources::{NODES, PODS, SERVICE_ACCOUNTS};
 use trierarch_api::volumes::{DIRECTORY_CREATED, DIRECTORY_STATE, remover};
-use trierarch_api::{ApiError, GroupResource, Kind, Object, SigningRequest, Snapshot, Subresource};
+use trierarch_api::{ApiError, Kind, Object, SigningRequest, Snapshot, Subresource};
 
 use crate::authorize::node_storage;
 use crate::authorize::references::references;
@@ -14,9 +15,6 @@ use crate::pipeline::pod_admission::{MIRROR, is_mirror};
 use crate::pipeline::{Ctx, metadata};
 use crate::storage::view::StoreSnapshot;
 
-const ACCOUNTS: GroupResource = GroupResource::new("", "serviceaccounts");
-const NODES: GroupResource = GroupResource::new("", "nodes");
-const PODS: GroupResource = GroupResource::new("", "pods");
 /// The signers whose certificates name a node.
 const NODE_SIGNERS: [&str; 2] = [
     "kubernetes.io/kube-apiserver-client-kubelet",
@@ -319,7 +317,7 @@ pub fn token(
     api_audiences: &[String],
     allows: impl Fn(&str) -> bool,
 ) -> Result<(), ApiError> {
-    let refuse = |why: &str| Err(ApiError::forbidden(&ACCOUNTS, request.account, why));
+    let refuse = |why: &str| Err(ApiError::forbidden(&SERVICE_ACCOUNTS, request.account, why));
     let text = |field: &str| request.bound[field].as_str().unwrap_or_default();
     if text("apiVersion") != "v1" || text("kind") != "Pod" || text("name").is_empty() {
         return refuse("node requested token not bound to a pod");

@@ -4,15 +4,14 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use trierarch_api::{ApiError, GroupResource, Kind, Object, Path, Problems, Snapshot as _};
+use trierarch_api::resources::{PODS, SERVICE_ACCOUNTS};
+use trierarch_api::{ApiError, Kind, Object, Path, Problems, Snapshot as _};
 
 use crate::apiserver::ApiServer;
 use crate::authorize::references::references;
 use crate::pipeline::{Ctx, metadata};
 use crate::storage::view::StoreSnapshot;
 
-const ACCOUNTS: GroupResource = GroupResource::new("", "serviceaccounts");
-const PODS: GroupResource = GroupResource::new("", "pods");
 const TOKEN_MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 /// The lifetime of a projected service account token.
 const TOKEN_SECONDS: i64 = 3607;
@@ -46,7 +45,7 @@ pub async fn service_account(
     }
     let account_name = spec["serviceAccountName"].as_str().unwrap_or_default().to_owned();
     spec["serviceAccount"] = json!(account_name);
-    let account = match snapshot.get(&ACCOUNTS, &namespace, &account_name) {
+    let account = match snapshot.get(&SERVICE_ACCOUNTS, &namespace, &account_name) {
         Some(account) => account,
         None => wait_for_account(server, ctx, &namespace, &account_name).await.ok_or_else(|| {
             let why = format!("error looking up service account {namespace}/{account_name}: serviceaccount {account_name:?} not found");
@@ -120,12 +119,12 @@ async fn wait_for_account(
     namespace: &str,
     name: &str,
 ) -> Option<std::sync::Arc<Object>> {
-    let key = trierarch_api::ObjectKey::new(ACCOUNTS, namespace, name).to_bytes();
+    let key = trierarch_api::ObjectKey::new(SERVICE_ACCOUNTS, namespace, name).to_bytes();
     let wait = ACCOUNT_WAIT.min(ctx.deadline.left());
     let found = async {
         let mut revision = server.store.view().revision();
         loop {
-            if let Some(account) = server.snapshot().get(&ACCOUNTS, namespace, name) {
+            if let Some(account) = server.snapshot().get(&SERVICE_ACCOUNTS, namespace, name) {
                 return Some(account);
             }
             let mut watcher = server.store.watch(&key, revision).await.ok()?;

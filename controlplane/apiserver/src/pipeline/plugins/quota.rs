@@ -2,7 +2,8 @@
 //! use the last of a quota.
 
 use serde_json::Value;
-use trierarch_api::{ApiError, GroupResource, IndexTerm, Kind, Snapshot, Subresource, object, quota};
+use trierarch_api::resources::RESOURCE_QUOTAS;
+use trierarch_api::{ApiError, IndexTerm, Kind, Snapshot, Subresource, object, quota};
 use trierarch_raft::{Guard, Op};
 
 pub use crate::deprecated::pipeline_quota::*;
@@ -10,8 +11,6 @@ use crate::pipeline::commit::ExtraTxnOps;
 pub use crate::pipeline::quota_queues::QuotaQueues;
 use crate::pipeline::{Ctx, metadata};
 use crate::storage::view::StoreSnapshot;
-
-const QUOTAS: GroupResource = GroupResource::new("", "resourcequotas");
 
 /// Charges a new object to the quotas of its namespace.
 ///
@@ -66,7 +65,7 @@ fn charge(
     if !quota::counts(kind) {
         return Ok(());
     }
-    for found in snapshot.list(&QUOTAS, Some(metadata::text(new, "namespace"))) {
+    for found in snapshot.list(&RESOURCE_QUOTAS, Some(metadata::text(new, "namespace"))) {
         let value = found.value();
         let charged = quota::charge(&value, kind, new, old, ctx.now)
             .map_err(|why| ApiError::forbidden(&kind.group_resource(), metadata::text(new, "name"), &why))?;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::json;
-use trierarch_api::{IndexTerm, Registry};
+use trierarch_api::{GroupResource, IndexTerm, Registry};
 
 use super::*;
 
