@@ -1,4 +1,4 @@
-//! The former names of public items, which keep working. Nothing in this workspace uses them.
+//! The former names and signatures of public items, which keep working. No product code uses them.
 //!
 //! Each module below holds the former names of one public module, which re-exports them.
 
@@ -123,4 +123,33 @@ impl crate::LabelSelector {
 pub(crate) mod kinds {
     #[deprecated = "moved to `values::age`"]
     pub use crate::values::age;
+}
+
+pub(crate) mod kinds_service {
+    use serde_json::Value;
+    use trierarch_primitives::ip::Family;
+
+    use crate::kinds::service::settle_families_in;
+    use crate::values::problem::Problems;
+
+    #[deprecated = "use `settle_families_in`"]
+    pub fn settle_families(spec: &mut Value, before: &Value) -> Result<(), Problems> {
+        settle_families_in(&[Family::V4], spec, before)
+    }
+}
+
+pub(crate) mod managed_fields_scale {
+    use serde_json::Value;
+
+    use crate::patch::managed_fields::scale::{REPLICAS, of_parent_at, to_parent_at};
+
+    #[deprecated = "use `of_parent_at`"]
+    pub fn of_parent(parent: Option<&Value>, api_version: &str) -> Option<Value> {
+        of_parent_at(parent, api_version, REPLICAS)
+    }
+
+    #[deprecated = "use `to_parent_at`"]
+    pub fn to_parent(parent: Option<&Value>, scale: Option<&Value>, api_version: &str) -> Option<Value> {
+        to_parent_at(parent, scale, api_version, REPLICAS)
+    }
 }

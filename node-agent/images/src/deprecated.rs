@@ -1,4 +1,4 @@
-//! The former names of public items, which keep working. Nothing in this workspace uses them.
+//! The former names and signatures of public items, which keep working. No product code uses them.
 //!
 //! Each module below holds the former names of one public module, which re-exports them.
 
@@ -60,5 +60,17 @@ impl crate::to_remove::DiskUse {
     #[deprecated = "renamed to `with_capped_capacity`"]
     pub fn counted(self) -> Self {
         self.with_capped_capacity()
+    }
+}
+
+pub(crate) mod root {
+    use std::sync::Arc;
+
+    use crate::auth::Auth;
+    use crate::client::login::{LoginError, check_login_with};
+
+    #[deprecated = "use `check_login_with`"]
+    pub async fn check_login(host: &str, auth: Auth) -> Result<(), LoginError> {
+        check_login_with(host, auth, Arc::default()).await
     }
 }

@@ -38,6 +38,7 @@ use self::model::{digest, oci_json, platform, reference};
 pub use auth::Auth;
 pub use compression::Compression;
 pub use credentials::Keychain;
+pub use deprecated::root::*;
 pub use digest::{Digest, DigestError};
 pub use error::{ExtractError, StoreError, chain};
 pub use export::{ExportError, ExportFormat, export};
@@ -47,7 +48,7 @@ pub use import::{ImportError, ImportOptions, Imported, import};
 pub use import_folder::LoadedArchive;
 pub use layers::RootfsLayers;
 pub use lease::{Lease, Pin};
-pub use login::{LoginError, check_login, check_login_with};
+pub use login::{LoginError, check_login_with};
 #[doc(hidden)]
 pub use mount_permission::is_root_without_mounts;
 pub use platform::Platform;

@@ -87,16 +87,10 @@ pub async fn remove_rules(link: &str) -> Result<(), FirewallError> {
 /// Restores the rules whenever another program changes the firewall, for example when Docker starts after the cluster.
 /// Returns only on error.
 ///
-/// # Errors
-/// Returns an error if subscribing to nftables change notifications fails.
-pub async fn maintain_rules(link: &str) -> Result<std::convert::Infallible, FirewallError> {
-    maintain_rules_of(Family::V4, link).await
-}
-
-/// Like [`maintain_rules`], for the rules of [`allow_forwarding_of`].
+/// The rules are those of [`allow_forwarding_of`].
 ///
 /// # Errors
-/// Returns the same errors as [`maintain_rules`].
+/// Returns an error if subscribing to nftables change notifications fails.
 pub async fn maintain_rules_of(family: Family, link: &str) -> Result<std::convert::Infallible, FirewallError> {
     let changes =
         Arc::new(ChangeMonitor::subscribe(NETLINK_NETFILTER, &[NFTABLES_CHANGES]).map_err(FirewallError::Watch)?);

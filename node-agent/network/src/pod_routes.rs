@@ -1,6 +1,6 @@
 //! Restores the routes to a node's own pods without the masters.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::Path;
 
 use crate::apply::PodNetworkError;
@@ -9,6 +9,8 @@ use crate::link::{Links, Route};
 use crate::netlink::NetlinkError;
 use crate::uplink::Uplink;
 use crate::{Block, Family, plan};
+
+pub use crate::deprecated::pod_routes::*;
 
 /// Returns the route to a pod. `source` is the node's address, from which probes and the proxy then connect.
 pub(crate) fn route(pod: IpAddr, link: u32, source: Option<IpAddr>) -> Route<IpAddr> {
@@ -24,13 +26,7 @@ pub(crate) fn route(pod: IpAddr, link: u32, source: Option<IpAddr>) -> Route<IpA
 /// Sets the routes to the pods that are recorded in `state_dir`, and changes nothing else. The kernel deletes these
 /// routes together with the node's former address. This blocks.
 ///
-/// # Errors
-/// Returns an error if the links cannot be read or a route cannot be set.
-pub fn restore(state_dir: &Path, node_ip: Ipv4Addr) -> Result<(), PodNetworkError> {
-    restore_family(state_dir, node_ip.into())
-}
-
-/// Like [`restore`], for the family of `node_ip`.
+/// Only the family of `node_ip` is restored.
 ///
 /// # Errors
 /// Returns an error if the links cannot be read or a route cannot be set.

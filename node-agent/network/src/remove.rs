@@ -1,23 +1,17 @@
 //! Removes all of a node's network configuration from its host.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 
 use ipnet::IpNet;
 
 use crate::link::Links;
 use crate::netlink::NetlinkError;
-use crate::{Block, Cidr, Family, PodNetworkError, apply, nft, plan, pod_rules, services};
+use crate::{Block, Family, PodNetworkError, apply, nft, plan, pod_rules, services};
+
+pub use crate::deprecated::remove::*;
 
 /// Removes the pod links, the tunnel, the routes to other nodes, the DNS address and all rules. Needs no saved state
 /// and is idempotent. Forwarding stays enabled because other software may rely on it by now.
-///
-/// # Errors
-/// Returns the error of the first removal that fails.
-pub fn node(cluster_cidr: Cidr, cluster_dns: Ipv4Addr) -> Result<(), PodNetworkError> {
-    node_with(&[cluster_cidr.net()], cluster_dns.into())
-}
-
-/// Like [`node`], for a cluster with a pod range of either family or of both.
 ///
 /// # Errors
 /// Returns the error of the first removal that fails.

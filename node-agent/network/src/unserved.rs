@@ -1,22 +1,16 @@
 //! Rejects the packets for a floating address that no Service rule has translated. The address is on no interface, so
 //! the node would otherwise forward them back to the network.
 
-use std::net::Ipv4Addr;
-
 use crate::address::{AnyAddress, Family, nft_family};
 use crate::nft::{self, NftError};
 
+pub use crate::deprecated::unserved::*;
+
 pub(crate) const TABLE: &str = "trierarch-unserved";
 
-/// Replaces the IPv4 addresses. Without any, the table is removed.
+/// Replaces the addresses in the table of `family`. Without any, the table is removed.
 ///
-/// # Errors
-/// Returns an error if `nft` fails. Nothing is changed in that case.
-pub fn reject(addresses: &[Ipv4Addr]) -> Result<(), NftError> {
-    reject_of(Family::V4, addresses)
-}
-
-/// Like [`reject`], for the table of one family. Addresses of the other family are ignored.
+/// Addresses of the other family are ignored.
 ///
 /// # Errors
 /// Returns an error if `nft` fails. Nothing is changed in that case.
@@ -52,11 +46,6 @@ pub fn reject_of(family: Family, addresses: &[impl AnyAddress]) -> Result<(), Nf
         "add table {ip} {TABLE}\ndelete table {ip} {TABLE}\ntable {ip} {TABLE} {{\n{}}}\n",
         chains.concat()
     ))
-}
-
-/// Returns whether the kernel has the table for IPv4.
-pub fn is_loaded() -> bool {
-    is_loaded_of(Family::V4)
 }
 
 /// Returns whether the kernel has the table for a family.

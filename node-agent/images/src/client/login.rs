@@ -9,7 +9,7 @@ use crate::reference::Reference;
 use crate::registries::settings::Registries;
 use crate::remote::{Failure, RegistryOptions, classify, endpoints};
 
-/// An error from [`check_login`].
+/// An error from [`check_login_with`].
 #[derive(Debug, thiserror::Error)]
 pub enum LoginError {
     #[error("{0:?} is not a valid registry: specify a host, such as docker.io or registry.example.org:5000")]
@@ -22,16 +22,10 @@ pub enum LoginError {
 
 /// Checks that a registry accepts the credentials (`Spec:` distribution-spec, "Determining Support").
 ///
-/// # Errors
-/// Returns a [`LoginError`] if the host is invalid, the registry rejects the credentials, or the request fails.
-pub async fn check_login(host: &str, auth: Auth) -> Result<(), LoginError> {
-    check_login_with(host, auth, Arc::default()).await
-}
-
-/// Like [`check_login`], with the scheme and TLS settings from a `registries.yaml`.
+/// The scheme and the TLS settings come from `registries`.
 ///
 /// # Errors
-/// Returns the same errors as [`check_login`].
+/// Returns a [`LoginError`] if the host is invalid, the registry rejects the credentials, or the request fails.
 pub async fn check_login_with(host: &str, auth: Auth, registries: Arc<Registries>) -> Result<(), LoginError> {
     // Tokens are issued per repository. The repository need not exist.
     let name = Reference::parse(&format!("{host}/library/login"))

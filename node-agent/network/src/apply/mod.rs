@@ -65,13 +65,7 @@ impl PodNetwork {
     /// Prepares the node: enables forwarding, sets sysctls and loads the pod rules. State left by a previous agent is
     /// kept until [`PodNetwork::reconcile`].
     ///
-    /// # Errors
-    /// Returns an error if a sysctl, netlink or nftables operation fails.
-    pub async fn open(config: PodNetworkConfig) -> Result<PodNetwork, PodNetworkError> {
-        Self::open_with(config.into()).await
-    }
-
-    /// Like [`PodNetwork::open`], for any families. It removes what is left of a family that the node no longer has.
+    /// What is left of a family that the node no longer has is removed.
     ///
     /// # Errors
     /// Returns an error if a sysctl, netlink or nftables operation fails.
@@ -99,29 +93,11 @@ impl PodNetwork {
     /// Sets up the pod's address, veth pair and routes. Calling it again repairs what is missing and returns the same
     /// address.
     ///
+    /// The result has all addresses of the pod, the primary one first.
+    ///
     /// # Errors
     /// Returns an error if no address is free, the namespace is gone, or a kernel operation fails. Only the address
     /// then remains allocated, and [`PodNetwork::detach`] frees it.
-    pub async fn attach(&self, pod: &PodAttachment) -> Result<PodAddress, PodNetworkError> {
-        let (id, host_ports) = (pod.id.clone(), pod.host_ports.iter().map(HostPort::to_ip).collect());
-        let ips = self
-            .attach_all(PodAttachmentOf {
-                id: id.clone(),
-                netns: pod.netns.clone(),
-                host_ports,
-            })
-            .await?;
-        let ip = ips
-            .into_iter()
-            .find_map(Ipv4Addr::from_ip)
-            .unwrap_or(Ipv4Addr::UNSPECIFIED);
-        Ok(PodAddress { id, ip })
-    }
-
-    /// Like [`PodNetwork::attach`], and returns all addresses of the pod, the primary one first.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`PodNetwork::attach`].
     pub async fn attach_all(&self, pod: PodAttachmentOf<IpAddr>) -> Result<Vec<IpAddr>, PodNetworkError> {
         self.with_node_blocking(move |node| node.attach(&pod)).await
     }
@@ -145,11 +121,8 @@ impl PodNetwork {
     }
 
     /// Returns the source addresses of this node's own packets to pods: on a direct route, and through the tunnel.
-    pub fn source_addresses(&self) -> [Ipv4Addr; 2] {
-        self.source_addresses_of().unwrap_or([Ipv4Addr::UNSPECIFIED; 2])
-    }
-
-    /// Like [`PodNetwork::source_addresses`]. Returns `None` if the node has no pod CIDR of this family.
+    ///
+    /// Returns `None` if the node has no pod CIDR of this family.
     pub fn source_addresses_of<A: Address>(&self) -> Option<[A; 2]> {
         let tunnel = plan::tunnel_address(self.pod_cidr_of()?);
         let node = self.options().node_ips.into_iter().find_map(A::from_ip);
@@ -180,12 +153,7 @@ impl PodNetwork {
         self.with_node_blocking(move |node| node.reconcile(&wanted)).await
     }
 
-    /// Returns the range from which pods get their addresses.
-    pub fn pod_cidr(&self) -> Cidr {
-        self.pod_cidr_of().unwrap_or(Cidr::host(Ipv4Addr::UNSPECIFIED))
-    }
-
-    fn pod_cidr_of<A: Address>(&self) -> Option<Block<A>> {
+    pub(crate) fn pod_cidr_of<A: Address>(&self) -> Option<Block<A>> {
         self.options().pod_cidrs().find_map(|one| Block::from_net(one.net()))
     }
 
@@ -195,7 +163,7 @@ impl PodNetwork {
     }
 
     /// Changes the range from which pods get their addresses, and disconnects the pods outside it. Call
-    /// [`PodNetwork::set_peers`] afterwards.
+    /// [`PodNetwork::set_peer_nodes`] afterwards.
     ///
     /// # Errors
     /// Returns an error if a kernel operation fails or the state cannot be saved. The call can be repeated.
@@ -223,15 +191,6 @@ impl PodNetwork {
     }
 
     /// Replaces the routes to other nodes' pod CIDRs with the routes for `peers`.
-    ///
-    /// # Errors
-    /// Returns an error if a netlink or nftables operation fails.
-    pub async fn set_peers(&self, peers: &[Peer]) -> Result<(), PodNetworkError> {
-        let convert = |peer: &Peer| PeerNode::new(vec![peer.node_ip.into()], vec![peer.pod_cidr.to_ip()]);
-        self.set_peer_nodes(peers.iter().map(convert).collect()).await
-    }
-
-    /// Like [`PodNetwork::set_peers`], for all families.
     ///
     /// # Errors
     /// Returns an error if a netlink or nftables operation fails.
@@ -263,7 +222,7 @@ impl PodNetwork {
         .await
     }
 
-    /// Returns whether [`PodNetwork::set_peers`] may have something to repair since the previous call of this method.
+    /// Returns whether [`PodNetwork::set_peer_nodes`] may have something to repair since this method was last called.
     /// The tunnel's tables are not watched, so this is always true while a peer is tunnelled.
     pub fn may_have_lost_routes(&self) -> bool {
         self.changes.drain() || self.node.try_lock().is_none_or(|node| node.has_tunnelled_peer())

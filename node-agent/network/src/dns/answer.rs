@@ -4,8 +4,10 @@ use hickory_proto::op::{Edns, Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::rdata::{CNAME, PTR, SOA, SRV, TXT};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 
-use super::zone::{Data, Found, Zone, ZoneOf};
+use super::zone::{Data, Found, ZoneOf};
 use crate::{AnyAddress, Family};
+
+pub use crate::deprecated::dns_answer::*;
 
 /// The maximum size of a UDP response in bytes, even if the client accepts more.
 pub(crate) const PAYLOAD_MAX: u16 = 1232;
@@ -26,12 +28,7 @@ pub enum Decision {
 }
 
 /// Decides how to handle `query`.
-pub fn decide(zone: &Zone, query: &Message, ttl_seconds: u32) -> Decision {
-    decide_of(zone, query, ttl_seconds)
-}
-
-/// Like [`decide`], for any family.
-pub(super) fn decide_of(zone: &ZoneOf<impl AnyAddress>, query: &Message, ttl_seconds: u32) -> Decision {
+pub(crate) fn decide_of(zone: &ZoneOf<impl AnyAddress>, query: &Message, ttl_seconds: u32) -> Decision {
     let mut reply = reply_to(query);
     if query.metadata.op_code != OpCode::Query {
         reply.metadata.response_code = ResponseCode::NotImp;
@@ -203,6 +200,7 @@ mod tests {
     use hickory_proto::rr::rdata::A;
 
     use super::*;
+    use crate::dns::zone::Zone;
     use crate::{Service, ServiceKey, ServiceSnapshot};
 
     fn resolve(name: &str, kind: RecordType) -> Message {
@@ -215,7 +213,7 @@ mod tests {
         };
         let mut query = Message::query();
         query.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
-        match decide(&Zone::new("cluster.local", Arc::new(snapshot)), &query, 5) {
+        match decide_of(&Zone::new("cluster.local", Arc::new(snapshot)), &query, 5) {
             Decision::Reply(reply) => reply,
             other => panic!("{other:?}"),
         }

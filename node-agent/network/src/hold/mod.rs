@@ -24,8 +24,10 @@ pub use self::table::{MixedTable, Table};
 pub(crate) use self::table::{RELEASED_MARK, TABLE};
 use crate::netlink::netfilter::{End, tuple_end};
 use crate::netlink::{Netlink, attributes, split};
-use crate::services::rules::{Target, TargetOf};
+use crate::services::rules::TargetOf;
 use crate::{AnyAddress, Family};
+
+pub use crate::deprecated::hold::*;
 
 /// The attributes of a logged packet (`Spec:` `linux/netfilter/nfnetlink_log.h`).
 const INPUT_LINK: u16 = 4;
@@ -107,14 +109,6 @@ fn event<A: AnyAddress>(message: &[u8]) -> Option<EventOf<A>> {
 ///
 /// # Errors
 /// Returns an error if the sockets cannot be opened.
-pub fn release(packets: &[Packet]) -> io::Result<()> {
-    release_of(packets)
-}
-
-/// Like [`release`], for any family.
-///
-/// # Errors
-/// Returns an error if the sockets cannot be opened.
 pub fn release_of<A: AnyAddress>(packets: &[PacketOf<A>]) -> io::Result<()> {
     Family::ALL
         .into_iter()
@@ -159,15 +153,7 @@ fn release_family<A: AnyAddress>(family: Family, packets: &[PacketOf<A>]) -> io:
     Ok(())
 }
 
-/// Returns the IPv4 Service addresses that have an open TCP connection through this node. This call blocks.
-///
-/// # Errors
-/// Returns an error if the conntrack table cannot be read.
-pub fn connected() -> io::Result<BTreeSet<Target>> {
-    connected_of([Family::V4])
-}
-
-/// Like [`connected`], for the given families.
+/// Returns the Service addresses of `families` that have an open TCP connection through this node. This call blocks.
 ///
 /// # Errors
 /// Returns an error if the conntrack table cannot be read.

@@ -19,12 +19,14 @@ use tokio::sync::watch;
 
 use self::table::TABLE;
 pub use self::table::{Cluster, Traffic};
+use crate::Family;
 use crate::address::nft_family;
 use crate::firewall::{
     DEBOUNCE_DELAY, FIREWALLD, NFTABLES_CHANGES, POLL_INTERVAL, TRUSTED_ZONE_OPTION, has_legacy_filter,
 };
 use crate::nft::{self, NftError};
-use crate::{Cidr, Family};
+
+pub use crate::deprecated::node_firewall::*;
 
 /// Adds or repairs the rules, and returns whether the host needs any. This call blocks.
 ///
@@ -44,14 +46,6 @@ pub fn open_for(traffic: &Traffic) -> Result<bool, NftError> {
         }
     }
     outcome
-}
-
-/// Calls [`open_for`] for an IPv4 cluster.
-///
-/// # Errors
-/// Returns the errors of that function.
-pub fn open(cluster: &Cluster) -> Result<bool, NftError> {
-    open_for(&cluster.clone().into())
 }
 
 fn open_family(tables: &str, pods: IpNet, script: &str) -> Result<bool, NftError> {
@@ -95,14 +89,6 @@ pub fn close_for(pod_ranges: &[IpNet]) -> Result<(), NftError> {
         }
     }
     Ok(())
-}
-
-/// Calls [`close_for`] for an IPv4 cluster.
-///
-/// # Errors
-/// Returns the errors of that function.
-pub fn close(pods: Cidr) -> Result<(), NftError> {
-    close_for(&[pods.net()])
 }
 
 fn has_table(tables: &str, family: Family) -> bool {
@@ -183,14 +169,6 @@ pub async fn maintain_for(mut cluster: watch::Receiver<impl Clone + Into<Traffic
         }
         tokio::time::sleep(DEBOUNCE_DELAY).await;
     }
-}
-
-/// Calls [`maintain_for`] for an IPv4 cluster.
-///
-/// # Errors
-/// Returns the errors of that function.
-pub async fn maintain(cluster: watch::Receiver<Cluster>) -> io::Result<()> {
-    maintain_for(cluster).await
 }
 
 /// Reads the pending notifications, and returns whether any may concern another program's table.

@@ -12,6 +12,8 @@ use super::{Direction, TABLE, TableOf, hashed_name};
 use crate::Address;
 use crate::nft::{self, NftError};
 
+pub use crate::deprecated::policy_drops::*;
+
 pub(super) const SET_PREFIX: &str = "drops";
 const RETENTION_SECONDS: u64 = 600;
 
@@ -76,14 +78,6 @@ fn set_name(direction: Direction, attachment: &str) -> String {
 ///
 /// # Errors
 /// Returns an error if the pod is not isolated in this direction, or its drops are not recorded.
-pub fn read(direction: Direction, attachment: &str) -> Result<Vec<Dropped>, NftError> {
-    read_family(direction, attachment)
-}
-
-/// Like [`read`], for either family.
-///
-/// # Errors
-/// Returns the same errors as [`read`].
 pub fn read_family<A: Address>(direction: Direction, attachment: &str) -> Result<Vec<DroppedOf<A>>, NftError> {
     let set = set_name(direction, attachment);
     nft::list(&["-j", "-p", "list", "set", A::NFT, TABLE, &set]).map(|listing| parse(&listing))

@@ -3,9 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use super::rules::{Backend, BackendOf, Refusal, Rule, RuleSet, RuleSetOf, TargetOf};
+use super::rules::{BackendOf, Refusal, Rule, RuleSetOf, TargetOf};
 use super::snapshot::Protocol;
 use crate::Address;
+
+pub use crate::deprecated::services_diff::*;
 
 /// One change to the kernel's table. A list of changes is applied as one transaction, and each may depend on earlier
 /// ones.
@@ -44,12 +46,7 @@ pub enum Element<A = Ipv4Addr> {
 }
 
 /// Returns the changes that turn `old` into `new`. The list is empty if they are equal.
-pub fn diff(old: &RuleSet, new: &RuleSet) -> Vec<Change> {
-    diff_of(old, new)
-}
-
-/// Like [`diff`], for any family.
-pub(super) fn diff_of<A: Address>(old: &RuleSetOf<A>, new: &RuleSetOf<A>) -> Vec<Change<A>> {
+pub(crate) fn diff_of<A: Address>(old: &RuleSetOf<A>, new: &RuleSetOf<A>) -> Vec<Change<A>> {
     let mut changes = Vec::new();
     // A set's timeout cannot be changed in place. Flush the chains that use it, recreate it under the same name, then
     // refill the chains.
@@ -141,23 +138,13 @@ pub(super) fn diff_of<A: Address>(old: &RuleSetOf<A>, new: &RuleSetOf<A>) -> Vec
 
 /// Returns whether the endpoints of any UDP target differ. Conntrack entries for removed endpoints must then be
 /// deleted, because UDP does not detect that a peer is gone.
-pub fn udp_targets_changed(old: &RuleSet, new: &RuleSet) -> bool {
-    udp_targets_changed_of(old, new)
-}
-
-/// Like [`udp_targets_changed`], for any family.
-pub(super) fn udp_targets_changed_of<A: Address>(old: &RuleSetOf<A>, new: &RuleSetOf<A>) -> bool {
+pub(crate) fn udp_targets_changed_of<A: Address>(old: &RuleSetOf<A>, new: &RuleSetOf<A>) -> bool {
     udp_backends(old) != udp_backends(new)
 }
 
 /// Returns whether a UDP flow's conntrack entry should be deleted: its destination is a Service in the old or new
 /// rules, and no new rule would send it to its current backend.
-pub fn stale(old: &RuleSet, new: &RuleSet, node_ips: &[Ipv4Addr], to: Backend, reply_source: Backend) -> bool {
-    stale_of(old, new, node_ips, to, reply_source)
-}
-
-/// Like [`stale`], for any family.
-pub(super) fn stale_of<A: Address>(
+pub(crate) fn stale_of<A: Address>(
     old: &RuleSetOf<A>,
     new: &RuleSetOf<A>,
     node_ips: &[A],

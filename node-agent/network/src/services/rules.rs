@@ -6,13 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 
-use super::config::{ServiceRulesConfig, ServiceRulesConfigOf};
-use super::snapshot::{
-    Endpoint, EndpointOf, Protocol, ServiceKey, ServiceOf, ServicePortOf, ServiceSnapshot, ServiceSnapshotOf,
-    TrafficPolicy,
-};
+use super::config::ServiceRulesConfigOf;
+use super::snapshot::{EndpointOf, Protocol, ServiceKey, ServiceOf, ServicePortOf, ServiceSnapshotOf, TrafficPolicy};
 use crate::ingress_peer::GATEWAY_PORT;
 use crate::{Address, AnyAddress, Block};
+
+pub use crate::deprecated::services_rules::*;
 
 pub type Target = TargetOf<Ipv4Addr>;
 pub type Backend = BackendOf<Ipv4Addr>;
@@ -106,11 +105,8 @@ impl<A: Address> RuleSetOf<A> {
 }
 
 /// Generates the rules for a snapshot. The result is deterministic and does not depend on the order of endpoints.
-pub fn rules(snapshot: &ServiceSnapshot, node: &ServiceRulesConfig) -> RuleSet {
-    rules_of(snapshot, node)
-}
-
-/// Like [`rules`], for the family of `node`. The snapshot's other addresses are ignored.
+///
+/// Addresses that are not of the family of `node` are ignored.
 pub fn rules_of<A: Address, S: AnyAddress>(
     snapshot: &ServiceSnapshotOf<S>,
     node: &ServiceRulesConfigOf<A>,
@@ -332,11 +328,8 @@ impl<A: Address, S: AnyAddress> PortRules<'_, A, S> {
 
 /// Returns the endpoints that receive traffic: the ready ones or, if there are none, those that are terminating but
 /// still serving.
-pub fn usable<'a>(endpoints: impl Iterator<Item = &'a Endpoint> + Clone) -> Vec<Backend> {
-    usable_of(endpoints)
-}
-
-/// Like [`usable`], among the endpoints whose address is an `A`.
+///
+/// Only endpoints whose address is an `A` count.
 pub fn usable_of<'a, A: AnyAddress, S: AnyAddress>(
     endpoints: impl Iterator<Item = &'a EndpointOf<S>> + Clone,
 ) -> Vec<BackendOf<A>> {

@@ -10,6 +10,8 @@ use super::shared_maps::{SharedMaps, Slot, map_name};
 use super::snapshot::Protocol;
 use crate::Address;
 
+pub use crate::deprecated::services_text::*;
+
 /// The table's name.
 pub(crate) const TABLE: &str = "trierarch";
 /// The packet mark bit that requests masquerading. kube-proxy uses the same bit.
@@ -70,12 +72,7 @@ pub(super) fn table_with_maps<A: Address>(
 }
 
 /// Returns a rule in `nft` syntax.
-pub fn rule_text(rule: &Rule) -> String {
-    rule_text_of(rule)
-}
-
-/// Like [`rule_text`], for any family.
-fn rule_text_of<A: Address>(rule: &Rule<A>) -> String {
+pub(crate) fn rule_text_of<A: Address>(rule: &Rule<A>) -> String {
     let family = A::NFT;
     let mark = format!("meta mark set meta mark | {MASQUERADE_MARK:#x}");
     match rule {

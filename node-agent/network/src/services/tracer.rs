@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use super::config::{ServiceRulesConfig, ServiceRulesConfigOf};
-use super::rules::{BackendOf, Refusal, Rule, RuleSet, RuleSetOf};
+use super::config::ServiceRulesConfigOf;
+use super::rules::{BackendOf, Refusal, Rule, RuleSetOf};
 use super::snapshot::Protocol;
 use crate::Address;
 pub use crate::deprecated::services_tracer::*;
@@ -46,11 +46,6 @@ pub struct TraceContextOf<'a, A> {
 }
 
 /// Returns the verdict for a packet.
-pub fn trace(rules: &RuleSet, node: &ServiceRulesConfig, packet: Packet, context: &mut TraceContext<'_>) -> Verdict {
-    trace_of(rules, node, packet, context)
-}
-
-/// Like [`trace`], for any family.
 pub fn trace_of<A: Address>(
     rules: &RuleSetOf<A>,
     node: &ServiceRulesConfigOf<A>,

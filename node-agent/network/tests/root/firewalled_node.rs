@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use trierarch_network::ingress_peer::GATEWAY_PORT;
 use trierarch_network::node_firewall::{self, Cluster};
-use trierarch_network::{Endpoint, Protocol, Service, ServiceKey, ServicePort, ServiceSnapshot, hold, remove};
+use trierarch_network::{Endpoint, Family, Protocol, Service, ServiceKey, ServicePort, ServiceSnapshot, hold, remove};
 
 use crate::world::{Node, OUTSIDE, World};
 
@@ -57,7 +57,11 @@ fn check(load: &str, rules: &str, is_tunnelled: bool) {
     };
     let listed = || shell("nft list ruleset; iptables-nft-save; iptables-legacy-save");
     let [first, second] = [(); 2].map(|()| {
-        assert!(node.space.run(|| node_firewall::open(&cluster)).unwrap());
+        assert!(
+            node.space
+                .run(|| node_firewall::open_for(&cluster.clone().into()))
+                .unwrap()
+        );
         listed().lines().count()
     });
     assert_eq!(first, second, "nothing is added twice");
@@ -96,7 +100,7 @@ fn check(load: &str, rules: &str, is_tunnelled: bool) {
             .await
             .unwrap();
         route(node, Protocol::Udp, far_ip, 8080).await;
-        hold::release(&Vec::from_iter(held.into_iter().filter_map(|event| event.held))).unwrap();
+        hold::release_of(&Vec::from_iter(held.into_iter().filter_map(|event| event.held))).unwrap();
     });
     client.recv(&mut [0; 64]).unwrap();
 
@@ -113,9 +117,11 @@ fn check(load: &str, rules: &str, is_tunnelled: bool) {
         }
     });
     node.space
-        .run(|| trierarch_network::unserved::reject(&[SERVICE]))
+        .run(|| trierarch_network::unserved::reject_of(Family::V4, &[SERVICE]))
         .unwrap();
-    node.space.run(|| remove::node(cluster.pods, DNS)).unwrap();
+    node.space
+        .run(|| remove::node_with(&[cluster.pods.net()], DNS.into()))
+        .unwrap();
     assert!(!listed().contains("trierarch"), "{}", listed());
 }
 

@@ -93,7 +93,7 @@ fn check(load: &str) {
     assert!(left.lines().all(is_removed), "{left}");
     open(&traffic);
 
-    node.run(|| node_firewall::close(PODS.parse().unwrap())).unwrap();
+    node.run(|| node_firewall::close_for(&[PODS.parse().unwrap()])).unwrap();
     assert!(!listed().contains("trierarch"), "{}", listed());
 }
 

@@ -265,7 +265,10 @@ fn an_agent_that_restarts_finds_its_pods() {
     let (kept, kept_ip) = node.pod_with_ports("kept", vec![port]);
     let (_gone, gone_ip) = node.pod("gone");
     kept.serve("kept", 8080);
-    let reopened = node.space.block_on(PodNetwork::open(node.config.clone())).unwrap();
+    let reopened = node
+        .space
+        .block_on(PodNetwork::open_with(node.config.clone().into()))
+        .unwrap();
     let wanted: BTreeSet<String> = ["kept", "new"].map(str::to_owned).into();
     assert_eq!(node.space.block_on(reopened.reconcile(&wanted)).unwrap(), ["new"]);
     assert_eq!(reopened.list().iter().map(|pod| pod.ip).collect::<Vec<_>>(), [kept_ip]);
@@ -288,7 +291,10 @@ fn an_agent_that_restarts_finds_its_pods() {
         "attaching again changes nothing"
     );
     std::fs::remove_file(node.config.state_dir.join("addresses.json")).unwrap();
-    let reopened_without_state = node.space.block_on(PodNetwork::open(node.config.clone())).unwrap();
+    let reopened_without_state = node
+        .space
+        .block_on(PodNetwork::open_with(node.config.clone().into()))
+        .unwrap();
     assert_eq!(
         node.space.block_on(reopened_without_state.reconcile(&wanted)).unwrap(),
         Vec::<String>::new(),

@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-pub use crate::kinds::service_families::{settle_families, settle_families_in};
+pub use crate::deprecated::kinds_service::*;
+pub use crate::kinds::service_families::settle_families_in;
 use crate::kinds::service_validate;
 use crate::model::rules::{AGE_COLUMN, Column, NAME_COLUMN, NameRule, RequestFacts, Rules, copy_field, keep_status};
 use crate::values::age;

@@ -12,14 +12,6 @@ use crate::values::problem::{Path, Problems};
 const FAMILIES: &[&str] = &["IPv4", "IPv6"];
 const POLICIES: &[&str] = &["PreferDualStack", "RequireDualStack", "SingleStack"];
 
-/// Calls [`settle_families_in`] for a cluster that has only IPv4.
-///
-/// # Errors
-/// Returns the same errors.
-pub fn settle_families(spec: &mut Value, before: &Value) -> Result<(), Problems> {
-    settle_families_in(&[Family::V4], spec, before)
-}
-
 /// Completes `ipFamilyPolicy` and `ipFamilies` before an address is allocated. `before` is the stored spec, or null.
 /// `cluster` lists the families of the cluster, the primary one first.
 ///

@@ -5,22 +5,21 @@ use serde_json::Value;
 use super::{Managers, Owned};
 use crate::patch::merge::field_set::FieldSet;
 
+pub use crate::deprecated::managed_fields_scale::*;
+
 /// The API version of every Scale object.
 pub const API_VERSION: &str = "autoscaling/v1";
 
 /// The path of the replica count in a Scale and in every built-in kind.
-const REPLICAS: &[&str] = &["spec", "replicas"];
+pub(crate) const REPLICAS: &[&str] = &["spec", "replicas"];
 
 fn owns(owned: &Owned, path: &[&str]) -> bool {
     owned.fields.intersects(&FieldSet::of_fields(&[path]))
 }
 
 /// Returns the Scale's `managedFields`: the parent's managers that own its replica count.
-pub fn of_parent(parent: Option<&Value>, api_version: &str) -> Option<Value> {
-    of_parent_at(parent, api_version, REPLICAS)
-}
-
-/// Like [`of_parent`], for a parent whose replica count is at `path`.
+///
+/// The parent's replica count is at `path`.
 pub fn of_parent_at(parent: Option<&Value>, api_version: &str, path: &[&str]) -> Option<Value> {
     let mut managers = Managers::parse(parent).ok()?;
     managers.remove_other_groups(api_version);
@@ -33,11 +32,8 @@ pub fn of_parent_at(parent: Option<&Value>, api_version: &str, path: &[&str]) ->
 }
 
 /// Returns the parent's `managedFields` after a write to its `scale` subresource.
-pub fn to_parent(parent: Option<&Value>, scale: Option<&Value>, api_version: &str) -> Option<Value> {
-    to_parent_at(parent, scale, api_version, REPLICAS)
-}
-
-/// Like [`to_parent`], for a parent whose replica count is at `path`.
+///
+/// The parent's replica count is at `path`.
 pub fn to_parent_at(parent: Option<&Value>, scale: Option<&Value>, api_version: &str, path: &[&str]) -> Option<Value> {
     let mut managers = Managers::parse(parent).unwrap_or_default();
     let mut scale_managers = Managers::parse(scale).unwrap_or_default();
@@ -98,7 +94,7 @@ mod tests {
             ),
             entry("two", "Update", "apps/v1", "", json!({"f:spec": {"f:paused": {}}})),
         ]);
-        let scale = of_parent(Some(&parent), "apps/v1").unwrap();
+        let scale = of_parent_at(Some(&parent), "apps/v1", REPLICAS).unwrap();
         assert_eq!(
             scale,
             json!([entry(
@@ -110,7 +106,10 @@ mod tests {
             )])
         );
         // Ownership is unchanged.
-        assert_eq!(to_parent(Some(&parent), Some(&scale), "apps/v1").unwrap(), parent);
+        assert_eq!(
+            to_parent_at(Some(&parent), Some(&scale), "apps/v1", REPLICAS).unwrap(),
+            parent
+        );
         let after_takeover = json!([entry(
             "scaler",
             "Update",
@@ -119,7 +118,7 @@ mod tests {
             json!({"f:spec": {"f:replicas": {}}})
         )]);
         assert_eq!(
-            to_parent(Some(&parent), Some(&after_takeover), "apps/v1").unwrap(),
+            to_parent_at(Some(&parent), Some(&after_takeover), "apps/v1", REPLICAS).unwrap(),
             json!([
                 entry("one", "Apply", "apps/v1", "", json!({"f:spec": {"f:selector": {}}})),
                 entry(
@@ -143,7 +142,10 @@ mod tests {
             "",
             json!({"f:spec": {"f:paused": {}, "f:replicas": {}}})
         )]);
-        let scale = of_parent(Some(&parent), "apps/v1").unwrap();
-        assert_eq!(to_parent(Some(&parent), Some(&scale), "apps/v1").unwrap(), parent);
+        let scale = of_parent_at(Some(&parent), "apps/v1", REPLICAS).unwrap();
+        assert_eq!(
+            to_parent_at(Some(&parent), Some(&scale), "apps/v1", REPLICAS).unwrap(),
+            parent
+        );
     }
 }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use proptest::prelude::*;
 
 use super::*;
-use crate::services::diff::{Change, Element, diff, stale, udp_targets_changed};
+use crate::services::diff::{Change, Element, diff_of, stale_of, udp_targets_changed_of};
 use crate::services::ledger::Ledger;
 use crate::services::text;
-use crate::services::tracer::{Packet, TraceContext, Verdict, trace};
-use crate::{Service, ServicePort};
+use crate::services::tracer::{Packet, TraceContext, Verdict, trace_of};
+use crate::{Endpoint, Service, ServicePort, ServiceRulesConfig, ServiceSnapshot};
 
 const VIRTUAL: Ipv4Addr = Ipv4Addr::new(10, 96, 7, 7);
 const NODE: Ipv4Addr = Ipv4Addr::new(10, 131, 0, 21);
@@ -51,7 +51,7 @@ fn snapshot(service: Service) -> ServiceSnapshot {
 }
 
 fn rules_for(service: Service) -> RuleSet {
-    rules(&snapshot(service), &node())
+    rules_of(&snapshot(service), &node())
 }
 
 fn verdicts(rules: &RuleSet, source: Ipv4Addr, destination: Ipv4Addr, port: u16) -> BTreeSet<String> {
@@ -67,7 +67,7 @@ fn verdicts(rules: &RuleSet, source: Ipv4Addr, destination: Ipv4Addr, port: u16)
                 draw: &mut |count| n % count,
                 remembered: &mut BTreeSet::new(),
             };
-            match trace(rules, &node(), packet, &mut context) {
+            match trace_of(rules, &node(), packet, &mut context) {
                 Verdict::Sent { to, masqueraded } => {
                     format!("{}:{}{}", to.0, to.1, if masqueraded { " masqueraded" } else { "" })
                 }
@@ -219,7 +219,7 @@ fn session_affinity_keeps_a_client_on_its_endpoint() {
     let draws: Vec<Verdict> = [1, 0, 0]
         .iter()
         .map(|n| {
-            trace(
+            trace_of(
                 &rules,
                 &node(),
                 packet,
@@ -277,7 +277,7 @@ fn a_new_endpoint_changes_two_chains_only() {
         Endpoint::ready(pod(5), 8080),
         Endpoint::ready(pod(6), 8080),
     ]));
-    let changes = diff(&before, &after);
+    let changes = diff_of(&before, &after);
     let chains: Vec<&str> = changes
         .iter()
         .map(|change| match change {
@@ -290,7 +290,7 @@ fn a_new_endpoint_changes_two_chains_only() {
 
 #[test]
 fn the_first_endpoint_removes_the_reject_entry() {
-    let changes = diff(
+    let changes = diff_of(
         &rules_for(service(vec![])),
         &rules_for(service(vec![Endpoint::ready(pod(5), 8080)])),
     );
@@ -313,9 +313,9 @@ fn udp_flows_to_lost_endpoints_are_stale() {
         udp(vec![Endpoint::ready(pod(5), 8080), Endpoint::ready(pod(6), 8080)]),
         udp(vec![Endpoint::ready(pod(6), 8080)]),
     );
-    assert!(udp_targets_changed(&old, &new));
-    assert!(!udp_targets_changed(&new, &new));
-    let stale = |to, reply_source| stale(&old, &new, &[NODE], to, reply_source);
+    assert!(udp_targets_changed_of(&old, &new));
+    assert!(!udp_targets_changed_of(&new, &new));
+    let stale = |to, reply_source| stale_of(&old, &new, &[NODE], to, reply_source);
     assert!(stale((VIRTUAL, 80), (pod(5), 8080)));
     assert!(!stale((VIRTUAL, 80), (pod(6), 8080)));
     assert!(stale((NODE, 30080), (pod(5), 8080)));
@@ -497,30 +497,30 @@ proptest! {
         for (name, service) in steps {
             let update = (ServiceKey::new("ns", name.to_string()), service.map(Arc::new));
             let (old, new) = ledger.update([update].into(), &node());
-            diff(&old, &new).into_iter().for_each(|change| kernel.apply(change));
-            prop_assert_eq!(&kernel.rules, &rules(&ledger.snapshot, &node()));
+            diff_of(&old, &new).into_iter().for_each(|change| kernel.apply(change));
+            prop_assert_eq!(&kernel.rules, &rules_of(&ledger.snapshot, &node()));
         }
     }
 
     #[test]
     fn applying_the_diff_yields_the_new_rules(from in any_snapshot(), to in any_snapshot()) {
-        let (old, new) = (rules(&from, &node()), rules(&to, &node()));
+        let (old, new) = (rules_of(&from, &node()), rules_of(&to, &node()));
         let mut kernel = Kernel { rules: old.clone() };
-        for change in diff(&old, &new) {
+        for change in diff_of(&old, &new) {
             kernel.apply(change);
         }
         prop_assert_eq!(&kernel.rules, &new);
-        prop_assert!(diff(&new, &new).is_empty());
+        prop_assert!(diff_of(&new, &new).is_empty());
     }
 
     #[test]
     fn packets_only_reach_endpoints_of_their_service(snapshot in any_snapshot(), service in 0u8..3, draw in 0usize..5) {
-        let rules = rules(&snapshot, &node());
+        let rules = rules_of(&snapshot, &node());
         let key = ServiceKey::new("ns", format!("s{service}"));
         let Some(found) = snapshot.services.get(&key) else { return Ok(()) };
         let packet = Packet { source: pod(99), destination: found.cluster_ips[0], protocol: found.ports[0].protocol, port: 80 };
         let mut context = TraceContext { draw: &mut |count| draw % count, remembered: &mut BTreeSet::new() };
-        if let Verdict::Sent { to, .. } = trace(&rules, &node(), packet, &mut context) {
+        if let Verdict::Sent { to, .. } = trace_of(&rules, &node(), packet, &mut context) {
             let endpoint = found.ports[0].endpoints.iter().any(|e| (e.ip, e.port) == to && (e.ready || e.serving && e.terminating));
             prop_assert!(endpoint);
             let ready_elsewhere = found.ports[0].endpoints.iter().any(|e| e.ready && (found.internal_policy == TrafficPolicy::Cluster || e.local));

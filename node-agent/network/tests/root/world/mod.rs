@@ -165,7 +165,7 @@ impl Node {
             always_tunnel: tunnel,
             state_dir: folder.path().to_owned(),
         };
-        let pods = space.block_on(PodNetwork::open(config.clone())).unwrap();
+        let pods = space.block_on(PodNetwork::open_with(config.clone().into())).unwrap();
         let services = ServiceRules::new(rules_config(ip));
         Node {
             space,

@@ -6,7 +6,7 @@ use trierarch_gateway::{GROUP, Name, Objects, resolve, wanted_class, wanted_serv
 use trierarch_ingress::KeyPair;
 use trierarch_ingress::ports::Filter;
 use trierarch_network::ingress_peer::GATEWAY_PORT;
-use trierarch_network::services::tracer::{Packet, TraceContext, Verdict, trace};
+use trierarch_network::services::tracer::{Packet, TraceContext, Verdict, trace_of};
 use trierarch_network::{Protocol, ServiceRulesConfig};
 
 use super::*;
@@ -195,7 +195,7 @@ fn admitted_clients_reach_the_proxy_with_their_own_address() {
                     masqueraded: false,
                 },
             };
-            let verdict = trace(&rules, &node, packet, &mut TraceContext { draw, remembered });
+            let verdict = trace_of(&rules, &node, packet, &mut TraceContext { draw, remembered });
             assert_eq!(verdict, expected, "{source} to {to}");
         }
     }
