@@ -8,23 +8,50 @@ use trierarch_api::address_range::{AddressRange, NAMESPACE, RANGE_SERVICE};
 use trierarch_apiserver::local::Patch;
 use trierarch_apiserver::{ApiServer, Local, User};
 use trierarch_controllers::resources::SERVICES;
+use trierarch_supervision::{Component, Context, StartError};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// A failure is logged once in this many attempts. The first ones fail in a new cluster, which has no namespaces yet.
 const ATTEMPTS_PER_WARNING: u64 = 60;
 
-/// Stores the range if one is given, and retries until that succeeds.
-pub(crate) async fn store(server: Arc<ApiServer>, range: Option<AddressRange>) {
-    let Some(range) = range else { return };
-    for attempt in 1_u64.. {
-        let Err(error) = write(&server, &range).await else {
-            return;
-        };
-        if attempt % ATTEMPTS_PER_WARNING == 0 {
-            tracing::warn!(%error, attempt, "Could not store the load balancer range, retrying");
+/// The component that stores the range if one is given, and retries until that succeeds.
+pub(crate) struct RangeWriter {
+    server: Arc<ApiServer>,
+    range: Option<AddressRange>,
+    attempts: u64,
+}
+
+pub(crate) enum Message {
+    /// The first attempt or a retry is due.
+    WriteDue,
+}
+
+impl Component for RangeWriter {
+    type Input = (Arc<ApiServer>, Option<AddressRange>);
+    type Message = Message;
+
+    async fn start((server, range): Self::Input, context: &Context<Message>) -> Result<Self, StartError> {
+        context.notify(Message::WriteDue);
+        Ok(Self {
+            server,
+            range,
+            attempts: 0,
+        })
+    }
+
+    async fn handle(&mut self, Message::WriteDue: Message, context: &Context<Message>) {
+        let Some(range) = &self.range else { return };
+        let outcome = write(&self.server, range).await;
+        crate::store::record_outcome(self.server.store(), context, &outcome);
+
+        if let Err(error) = outcome {
+            self.attempts += 1;
+            if self.attempts.is_multiple_of(ATTEMPTS_PER_WARNING) {
+                tracing::warn!(%error, attempt = self.attempts, "Could not store the load balancer range, retrying");
+            }
+            context.after(RETRY_DELAY, Message::WriteDue);
         }
-        tokio::time::sleep(RETRY_DELAY).await;
     }
 }
 

@@ -3,19 +3,17 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
-use std::time::Duration;
 
-use futures::{Stream, StreamExt as _};
 use serde_json::{Value, json};
 use trierarch_api::{ApiError, GroupResource, ObjectKey, Reason};
 use trierarch_controllers::Cluster;
 use trierarch_primitives::ip::Family;
-use trierarch_raft::{Member, MemberRole, Store};
+use trierarch_raft::{Member, MemberRole, NodeId, Revision, Store};
+use trierarch_supervision::{Component, Context, StartError};
 
 pub use crate::deprecated::endpoints::*;
+use crate::rounds::{Round, Rounds};
 
-/// The interval at which the heartbeat state is checked.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of checks that a new leader skips before it treats a master as down, because it has not received any
 /// heartbeat responses yet.
 const INITIAL_CHECKS_SKIPPED: usize = 1;
@@ -71,58 +69,86 @@ fn updated_object(stored: Option<&Value>, wanted: &Value) -> Option<Value> {
     (next != *stored).then_some(next)
 }
 
-/// Keeps the EndpointSlice and the Endpoints up to date while this master is the leader. Liveness comes from Raft
+/// The component that keeps the EndpointSlice and the Endpoints up to date on the leader. Liveness comes from Raft
 /// heartbeats, so no extra requests are sent.
-pub async fn maintain(cluster: Arc<dyn Cluster>, store: Store) {
-    let ticks = futures::stream::repeat(CHECK_INTERVAL).then(tokio::time::sleep);
-    maintain_on_ticks(ticks, cluster, store).await;
+pub(crate) struct MasterEndpoints {
+    cluster: Arc<dyn Cluster>,
+    store: Store,
+    checks_to_skip: usize,
+    /// The responsive voters and the store's revision at the last successful check.
+    written: Option<(BTreeSet<NodeId>, Revision)>,
+    silent: BTreeSet<NodeId>,
 }
 
-/// Like [`maintain`], but driven by a caller that already wakes up every second.
-pub(crate) async fn maintain_on_ticks(ticks: impl Stream<Item = ()>, cluster: Arc<dyn Cluster>, store: Store) {
-    let (mut ticks, mut written) = (std::pin::pin!(ticks.skip(INITIAL_CHECKS_SKIPPED)), None);
-    let mut silent = BTreeSet::new();
-    while ticks.next().await.is_some() {
-        let responsive = store.responsive_voters();
-        let current_state = Some((responsive.clone(), store.view().revision()));
-        if written == current_state {
-            continue;
+impl Component for MasterEndpoints {
+    type Input = (Arc<dyn Cluster>, Store, Rounds);
+    type Message = Round;
+
+    async fn start((cluster, store, rounds): Self::Input, context: &Context<Round>) -> Result<Self, StartError> {
+        rounds.subscribe(context, || Round::Began);
+        Ok(Self {
+            cluster,
+            store,
+            checks_to_skip: INITIAL_CHECKS_SKIPPED,
+            written: None,
+            silent: BTreeSet::new(),
+        })
+    }
+
+    async fn handle(&mut self, Round::Began: Round, context: &Context<Round>) {
+        if self.checks_to_skip > 0 {
+            self.checks_to_skip -= 1;
+        } else {
+            context.record(&self.check().await);
         }
-        let (live, silent_now): (Vec<Member>, Vec<Member>) = store
-            .status()
-            .members
-            .into_iter()
+    }
+}
+
+impl MasterEndpoints {
+    async fn check(&mut self) -> Result<(), ApiError> {
+        let responsive = self.store.responsive_voters();
+        let current_state = Some((responsive.clone(), self.store.view().revision()));
+        if self.written == current_state {
+            return Ok(());
+        }
+
+        let members = self.store.status().members.into_iter();
+        let (live, silent): (Vec<Member>, Vec<Member>) = members
             .filter(|member| member.role == MemberRole::Voter)
             .partition(|member| responsive.contains(&member.id));
-        let live_addresses: Vec<SocketAddr> = live
+        let addresses: Vec<SocketAddr> = live
             .iter()
             .filter_map(|member| member.api_address.parse().ok())
             .collect();
-        if live_addresses.is_empty() {
+        if addresses.is_empty() {
             // This master has just lost leadership, so it has no liveness data to write.
-            continue;
+            return Ok(());
         }
-        written = current_state;
-        for member in silent_now.iter().filter(|member| !silent.contains(&member.id)) {
+        self.log_changes(&live, &silent);
+
+        let mut outcome = Ok(());
+        for (resource, wanted) in [(SLICES, slice(&addresses)), (ENDPOINTS, endpoints(&addresses))] {
+            if let Err(error) = write(&*self.cluster, &resource, &wanted).await {
+                tracing::debug!(%resource, %error, "Could not write the endpoints of the masters");
+                outcome = Err(error);
+            }
+        }
+        self.written = current_state.filter(|_| outcome.is_ok());
+        outcome
+    }
+
+    fn log_changes(&mut self, live: &[Member], silent: &[Member]) {
+        for member in silent.iter().filter(|member| !self.silent.contains(&member.id)) {
             tracing::warn!(
                 member = member.id,
                 address = member.peer_address,
                 "A master has stopped responding to the leader: check its process, its disk and the network to it"
             );
         }
-        for member in live.iter().filter(|member| silent.contains(&member.id)) {
+        for member in live.iter().filter(|member| self.silent.contains(&member.id)) {
             tracing::info!(member = member.id, "A master responds to the leader again");
         }
-        silent = silent_now.iter().map(|member| member.id).collect();
-        for (resource, wanted) in [
-            (SLICES, slice(&live_addresses)),
-            (ENDPOINTS, endpoints(&live_addresses)),
-        ] {
-            if let Err(error) = write(&*cluster, &resource, &wanted).await {
-                tracing::debug!(%resource, %error, "Could not write the endpoints of the masters");
-                written = None;
-            }
-        }
+        self.silent = silent.iter().map(|member| member.id).collect();
     }
 }
 

@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::sync::watch;
 use tokio::time::Instant;
 use trierarch_api::{ApiError, Object};
 use trierarch_apiserver::ApiServer;
@@ -15,6 +14,9 @@ use trierarch_apiserver::aggregation::objects;
 use trierarch_apiserver::local::DeleteOptions;
 use trierarch_controllers::Cluster;
 use trierarch_controllers::extension_objects::{Entry, ExtensionObjects};
+use trierarch_supervision::{Component, Context, StartError};
+
+use crate::rounds::{Round, Rounds};
 
 /// The pause after a round, unless a controller requests the next one earlier.
 const INTERVAL: Duration = Duration::from_secs(15);
@@ -30,6 +32,52 @@ pub(crate) struct ExtensionServers {
     server: Arc<ApiServer>,
     pub(crate) objects: Arc<ExtensionObjects>,
     suspensions: Arc<Mutex<Suspensions>>,
+}
+
+/// The component that checks every second whether the objects must be listed again.
+pub(crate) struct Lister {
+    servers: ExtensionServers,
+    cluster: Arc<dyn Cluster>,
+    /// The resource versions of the APIServices at the last listing.
+    known: Vec<u64>,
+    ended: Instant,
+    took: Duration,
+}
+
+impl Component for Lister {
+    type Input = (ExtensionServers, Arc<dyn Cluster>, Rounds);
+    type Message = Round;
+
+    /// A slow extension server is not this component's fault.
+    const TIME_LIMIT: Duration = Duration::from_secs(3600);
+
+    async fn start((servers, cluster, rounds): Self::Input, context: &Context<Round>) -> Result<Self, StartError> {
+        rounds.subscribe(context, || Round::Began);
+        Ok(Self {
+            servers,
+            cluster,
+            known: Vec::new(),
+            ended: Instant::now(),
+            took: Duration::ZERO,
+        })
+    }
+
+    async fn handle(&mut self, Round::Began: Round, context: &Context<Round>) {
+        let services = objects::services(&self.servers.server);
+        self.servers.objects.set_has_servers(!services.is_empty());
+
+        let versions = Vec::from_iter(services.iter().map(|service| service.resource_version));
+        let pause = self.ended.elapsed();
+        let is_requested = pause >= self.took * PAUSE_FACTOR && self.servers.objects.take_request();
+        if !services.is_empty() && (is_requested || versions != self.known || pause >= INTERVAL) {
+            let began = Instant::now();
+            self.servers.list(&*self.cluster).await;
+            self.known = versions;
+            self.ended = Instant::now();
+            self.took = began.elapsed();
+        }
+        context.succeeded();
+    }
 }
 
 /// The time until which writes fail at once, by API version. A controller performs only a few plans at a time, so
@@ -58,22 +106,6 @@ impl ExtensionServers {
             server,
             objects: listed,
             suspensions: Arc::default(),
-        }
-    }
-
-    /// Checks on each tick whether a round is due. Returns when the ticks end.
-    pub(crate) async fn list_on_ticks<T>(&self, cluster: &dyn Cluster, mut ticks: watch::Receiver<T>) {
-        let (mut known, mut ended, mut took) = (Vec::new(), Instant::now(), Duration::ZERO);
-        while ticks.changed().await.is_ok() {
-            let services = objects::services(&self.server);
-            self.objects.set_has_servers(!services.is_empty());
-            let versions = Vec::from_iter(services.iter().map(|service| service.resource_version));
-            let is_requested = ended.elapsed() >= took * PAUSE_FACTOR && self.objects.take_request();
-            if !services.is_empty() && (is_requested || versions != known || ended.elapsed() >= INTERVAL) {
-                let began = Instant::now();
-                self.list(cluster).await;
-                (known, ended, took) = (versions, Instant::now(), began.elapsed());
-            }
         }
     }
 

@@ -3,7 +3,7 @@
 //! This crate makes no decisions about API objects. The scheduler and controllers run only on the Raft leader, and all
 //! their writes are fenced by the term in which they started.
 //!
-//! Start with [`master`] (the startup order), then [`leadership`] (the leader-only components), then [`identity`].
+//! Start with `tree.rs` (all components), then [`master`] (the startup order), [`leadership`] and [`identity`].
 
 mod address_range;
 pub mod api_address;
@@ -12,12 +12,14 @@ mod autoscaler_metrics;
 pub mod backups;
 pub mod bootstrap;
 pub mod clock;
+mod controller_list;
 mod data_dir;
 mod deprecated;
 pub mod disaster;
 pub mod encryption;
 pub mod endpoints;
 pub mod envtest;
+mod extension_probes;
 mod extension_servers;
 mod features;
 pub mod identity;
@@ -34,8 +36,11 @@ pub mod raft_api;
 pub mod registry;
 pub mod replication;
 pub mod rotation;
+mod rounds;
 pub mod short_periods;
 pub mod signer;
 mod standby;
+mod store;
 mod token_secrets;
+mod tree;
 mod volume_data;

@@ -4,23 +4,25 @@
 //! Replies cause no wakeups: the sockets are not registered with a runtime, and each reply is read when the next ping
 //! is due. Only late replies are polled for in between.
 
+use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
 use std::io::{self, ErrorKind, Read, Write};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use futures::future::OptionFuture;
-use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinSet;
+use futures::StreamExt as _;
 use tokio::time::Instant;
-use trierarch_api::ping;
+use trierarch_api::{Snapshot as _, ping};
 use trierarch_apiserver::ApiServer;
 use trierarch_apiserver::proxy::agent::{self, Endpoint};
-use trierarch_controllers::Cluster;
 use trierarch_controllers::node_lifecycle::NodeLiveness;
 use trierarch_controllers::resources::NODES;
+use trierarch_supervision::{Component, Context, StartError};
 use trierarch_transport::upgrade;
+
+use crate::rounds::Rounds;
 
 /// The time without a reply after which a connection is closed.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -38,67 +40,90 @@ const PARTS_PER_ROUND: u32 = 5;
 
 type Stream = rustls::StreamOwned<rustls::ClientConnection, std::net::TcpStream>;
 
-/// Pings every node until the future is dropped. `rounds` increases once per [`ping::INTERVAL`].
-pub(crate) async fn ping_nodes(
-    server: Arc<ApiServer>,
-    cluster: Arc<dyn Cluster>,
-    liveness: NodeLiveness,
-    mut rounds: watch::Receiver<u32>,
-) {
-    let (mut connections, mut connecting) = (HashMap::<String, PingConnection<Stream>>::new(), JoinSet::new());
-    let (mut round, mut next_scan) = (*rounds.borrow_and_update(), 0);
-    let (connect_slots, mut next_poll) = (Arc::new(Semaphore::new(CONNECTS_MAX)), None);
-    let mut known_nodes = 0;
-    loop {
-        // Until a new node is pinged, it depends on its Lease, which a busy API may not renew in time.
-        if liveness.known_nodes() != known_nodes {
-            (known_nodes, next_scan) = (liveness.known_nodes(), next_scan.min(round + 1));
+/// What the pings keep for a whole term.
+#[derive(Clone)]
+pub(crate) struct Pings {
+    pub server: Arc<ApiServer>,
+    pub liveness: NodeLiveness,
+    pub rounds: Rounds,
+    /// The connections outlive a crash, because closing one makes its node count as silent since its last reply. A long
+    /// backoff looks like a stall of the leader, for which [`NodeLiveness`] blames no node.
+    pub connections: Rc<RefCell<Connections>>,
+}
+
+#[derive(Default)]
+pub(crate) struct Connections {
+    by_node: HashMap<String, PingConnection<Stream>>,
+    /// The last round in which pings were sent.
+    round: u32,
+}
+
+/// The component that pings every node.
+pub(crate) struct Pinger {
+    pings: Pings,
+    /// The number of connection attempts that have not ended.
+    connecting: usize,
+    /// The round in which to look for nodes without a connection.
+    next_scan: u32,
+    known_nodes: usize,
+}
+
+pub(crate) enum Message {
+    /// A round has begun, a node's turn within the round has come, or a late reply may have arrived.
+    PollDue,
+    /// A connection attempt has ended.
+    ConnectEnded {
+        node: String,
+        group: u32,
+        stream: anyhow::Result<Box<Stream>>,
+    },
+}
+
+impl Component for Pinger {
+    type Input = Pings;
+    type Message = Message;
+
+    async fn start(pings: Pings, context: &Context<Message>) -> Result<Self, StartError> {
+        pings.rounds.subscribe(context, || Message::PollDue);
+        if pings.rounds.current() > 0 {
+            // Pings may have become due since the crash of an earlier run.
+            context.notify(Message::PollDue);
         }
-        if round >= next_scan && connecting.is_empty() {
-            next_scan = round + ping::PER_RENEWAL;
-            let nodes = cluster.snapshot().list(&NODES, None);
-            let names: HashSet<&String> = nodes.iter().map(|node| &node.name).collect();
-            // The replies of a revoked node would keep its name from being used by another machine.
-            connections.retain(|name, connection| {
-                names.contains(name) && !agent::is_revoked(&server, name, &connection.stream.conn)
-            });
-            // All nodes get the same extra time. Evictions stop only if most nodes are found silent together.
-            let must_queue = nodes.len() - connections.len() > CONNECTS_MAX;
-            for (group, nodes) in (0..).zip(nodes.chunks(RENEWALS_AT_ONCE)) {
-                for node in nodes
-                    .iter()
-                    .filter(|node| !connections.contains_key(&node.name))
-                    .filter_map(|node| agent::endpoint_of(node))
-                {
-                    if must_queue {
-                        liveness.connection_queued(&node.node);
-                    }
-                    let (server, slots) = (Arc::clone(&server), Arc::clone(&connect_slots));
-                    connecting.spawn(async move {
-                        let _slot = slots.acquire().await;
-                        (connect(&server, &node).await, node.node, group)
-                    });
-                }
-            }
-        }
-        let is_new_round = tokio::select! {
-            changed = rounds.changed() => match changed {
-                Ok(()) => true,
-                Err(_ended) => return,
-            },
-            Some(()) = OptionFuture::from(next_poll.map(tokio::time::sleep_until)) => false,
-            Some(Ok((stream, node, group))) = connecting.join_next() => {
-                match stream.and_then(|stream| Ok(PingConnection::begin(stream, &node, group, liveness.clone(), Instant::now())?)) {
-                    Ok(connection) => connections.extend([(node, connection)]),
-                    Err(error) => tracing::debug!(node, error = format!("{error:#}"), "Could not ping a node"),
-                }
-                continue;
-            }
+
+        let mut pinger = Self {
+            pings,
+            connecting: 0,
+            next_scan: 0,
+            known_nodes: 0,
         };
-        round = *rounds.borrow();
-        liveness.leader_is_running();
+        pinger.scan_if_due(context);
+        Ok(pinger)
+    }
+
+    async fn handle(&mut self, message: Message, context: &Context<Message>) {
+        match message {
+            Message::PollDue => self.poll(context),
+            Message::ConnectEnded { node, group, stream } => {
+                self.connecting -= 1;
+                if let Err(error) = stream.and_then(|stream| self.pings.add(&node, group, *stream)) {
+                    tracing::debug!(node, error = format!("{error:#}"), "Could not ping a node");
+                }
+            }
+        }
+        self.scan_if_due(context);
+    }
+}
+
+impl Pinger {
+    /// Reads the replies and sends the pings that are due.
+    fn poll(&self, context: &Context<Message>) {
+        let mut connections = self.pings.connections.borrow_mut();
+        let round = self.pings.rounds.current();
+        let is_new_round = std::mem::replace(&mut connections.round, round) != round;
+        self.pings.liveness.leader_is_running();
+
         let now = Instant::now();
-        connections.retain(|node, connection| {
+        connections.by_node.retain(|node, connection| {
             let outcome = if connection.take_turn(is_new_round, now) || connection.is_late {
                 connection.advance(round, Instant::now())
             } else {
@@ -108,11 +133,82 @@ pub(crate) async fn ping_nodes(
                 .inspect_err(|error| tracing::debug!(node, %error, "Stopped pinging a node"))
                 .is_ok()
         });
-        let is_any_late = connections.values().any(|connection| connection.is_late);
-        let turns = connections.values().filter_map(|connection| connection.turn);
-        next_poll = turns
-            .chain(is_any_late.then(|| Instant::now() + LATE_POLL_INTERVAL))
-            .min();
+
+        let is_any_late = connections.by_node.values().any(|connection| connection.is_late);
+        let late_poll = is_any_late.then(|| Instant::now() + LATE_POLL_INTERVAL);
+        let turns = connections.by_node.values().filter_map(|connection| connection.turn);
+        match turns.chain(late_poll).min() {
+            Some(next_poll) => context.at(next_poll, Message::PollDue),
+            None => context.cancel_timer(&Message::PollDue),
+        }
+        context.succeeded();
+    }
+
+    fn scan_if_due(&mut self, context: &Context<Message>) {
+        let round = self.pings.rounds.current();
+        let known_nodes = self.pings.liveness.known_nodes();
+        // Until a new node is pinged, it depends on its Lease, which a busy API may not renew in time.
+        if known_nodes != self.known_nodes {
+            self.known_nodes = known_nodes;
+            self.next_scan = self.next_scan.min(round + 1);
+        }
+        if round < self.next_scan || self.connecting > 0 {
+            return;
+        }
+
+        let unconnected = self.pings.scan();
+        self.next_scan = round + ping::PER_RENEWAL;
+        self.connecting = unconnected.len();
+
+        let server = Arc::clone(&self.pings.server);
+        let attempts = futures::stream::iter(unconnected).map(move |(endpoint, group)| {
+            let server = Arc::clone(&server);
+            async move {
+                let stream = connect(&server, &endpoint).await.map(Box::new);
+                Message::ConnectEnded {
+                    node: endpoint.node,
+                    group,
+                    stream,
+                }
+            }
+        });
+        context.forward(attempts.buffer_unordered(CONNECTS_MAX));
+    }
+}
+
+impl Pings {
+    /// Closes the connections to deleted and revoked nodes. Returns the nodes to connect to, each with its group.
+    fn scan(&self) -> Vec<(Endpoint, u32)> {
+        let connections = &mut self.connections.borrow_mut().by_node;
+        let nodes = self.server.snapshot().list(&NODES, None);
+        let names: HashSet<&String> = nodes.iter().map(|node| &node.name).collect();
+        // The replies of a revoked node would keep its name from being used by another machine.
+        connections.retain(|name, connection| {
+            names.contains(name) && !agent::is_revoked(&self.server, name, &connection.stream.conn)
+        });
+
+        // All nodes get the same extra time. Evictions stop only if most nodes are found silent together.
+        let must_queue = nodes.len() - connections.len() > CONNECTS_MAX;
+        let mut unconnected = Vec::new();
+        for (group, nodes) in (0..).zip(nodes.chunks(RENEWALS_AT_ONCE)) {
+            let missing = nodes.iter().filter(|node| !connections.contains_key(&node.name));
+            for endpoint in missing.filter_map(|node| agent::endpoint_of(node)) {
+                if must_queue {
+                    self.liveness.connection_queued(&endpoint.node);
+                }
+                unconnected.push((endpoint, group));
+            }
+        }
+        unconnected
+    }
+
+    fn add(&self, node: &str, group: u32, stream: Stream) -> anyhow::Result<()> {
+        let connection = PingConnection::begin(stream, node, group, self.liveness.clone(), Instant::now())?;
+        self.connections
+            .borrow_mut()
+            .by_node
+            .insert(node.to_owned(), connection);
+        Ok(())
     }
 }
 
@@ -224,8 +320,35 @@ mod tests {
 
     use trierarch_controllers::Controller as _;
     use trierarch_controllers::node_lifecycle::NodeLifecycle;
+    use trierarch_supervision::{Child, Components};
 
     use super::*;
+    use crate::encryption::tests::fixture::{Master, new_bundle, until};
+
+    #[actix_rt::test]
+    async fn a_restart_makes_up_the_round_that_began_during_the_backoff() {
+        let dir = tempfile::tempdir().unwrap();
+        let master = Master::alone(dir.path(), &new_bundle(), Default::default())
+            .await
+            .unwrap();
+        let pings = Pings {
+            server: Arc::clone(&master.server),
+            liveness: NodeLiveness::new(Arc::new(crate::clock::now)),
+            rounds: Rounds::default(),
+            connections: Rc::default(),
+        };
+        let components = Components::default();
+        let tree = components.start(vec![Child::new::<Pinger>("pings", pings.clone())]);
+        tree.started().await;
+
+        assert!(components.crash("pings"));
+        pings.rounds.advance();
+        until("the pings are sent", || pings.connections.borrow().round == 1).await;
+        assert_eq!(components.list()[0].restarts, 1);
+
+        tree.stop().await;
+        master.stop().await;
+    }
 
     #[test]
     fn node_is_reported_missed_if_it_has_not_replied_by_the_next_round() {

@@ -7,11 +7,12 @@ use std::time::Duration;
 use trierarch_api::{ObjectKey, Snapshot};
 use trierarch_apiserver::ApiServer;
 use trierarch_controllers::resources::PODS;
+use trierarch_supervision::{Component, Context, StartError};
 
 use crate::short_periods::ShortPeriods;
 
 /// The time between two updates. A new leader still has to read what was written since the last one.
-pub(crate) const INTERVAL: Duration = Duration::from_secs(10);
+const INTERVAL: Duration = Duration::from_secs(10);
 /// With fewer pods, a new leader starts quickly anyway, so followers save the memory.
 const PODS_MIN: usize = 2000;
 
@@ -22,20 +23,58 @@ pub(crate) struct Standby {
     pub(crate) scheduler: Option<trierarch_scheduler::Standby>,
 }
 
-impl Standby {
-    /// Catches up with the store, or frees everything if the cluster is small. With short periods, every cluster counts
-    /// as large, so that the soak test covers this code.
-    pub(crate) async fn update(&mut self, server: &ApiServer, periods: ShortPeriods) {
-        let (earlier, snapshot) = (std::mem::take(self), server.snapshot());
-        if periods.0.is_none() && !is_large(snapshot.view.range(&ObjectKey::prefix(&PODS, None), None)) {
-            return;
-        }
-        match tokio::task::spawn_blocking(move || earlier.advance(Arc::new(snapshot))).await {
-            Ok(prepared) => *self = prepared,
-            Err(error) => tracing::warn!(%error, "Could not prepare the controllers in advance"),
-        }
+/// The lock is held during an update, so that a new leader waits for the result instead of starting from nothing.
+pub(crate) type SharedStandby = Arc<tokio::sync::Mutex<Standby>>;
+
+/// The component that updates the standby on a follower.
+#[derive(Clone)]
+pub(crate) struct Updater {
+    pub server: Arc<ApiServer>,
+    pub periods: ShortPeriods,
+    pub standby: SharedStandby,
+}
+
+pub(crate) enum Message {
+    /// The pause after the last update has ended.
+    UpdateDue,
+}
+
+impl Component for Updater {
+    type Input = Self;
+    type Message = Message;
+
+    async fn start(updater: Self, context: &Context<Message>) -> Result<Self, StartError> {
+        context.after(updater.periods.shorten(INTERVAL), Message::UpdateDue);
+        Ok(updater)
     }
 
+    async fn handle(&mut self, Message::UpdateDue: Message, context: &Context<Message>) {
+        let outcome = self.update().await;
+        context.record(&outcome);
+        if let Err(error) = outcome {
+            tracing::warn!(%error, "Could not prepare the controllers in advance");
+        }
+
+        context.after(self.periods.shorten(INTERVAL), Message::UpdateDue);
+    }
+}
+
+impl Updater {
+    /// Catches up with the store, or frees everything if the cluster is small. With short periods, every cluster counts
+    /// as large, so that the soak test covers this code.
+    async fn update(&self) -> Result<(), tokio::task::JoinError> {
+        let mut standby = Arc::clone(&self.standby).lock_owned().await;
+        let earlier = std::mem::take(&mut *standby);
+        let snapshot = self.server.snapshot();
+        if self.periods.0.is_none() && !is_large(snapshot.view.range(&ObjectKey::prefix(&PODS, None), None)) {
+            return Ok(());
+        }
+
+        trierarch_supervision::spawn_blocking(move || *standby = earlier.advance(Arc::new(snapshot))).await
+    }
+}
+
+impl Standby {
     fn advance(self, snapshot: Arc<dyn Snapshot>) -> Self {
         let controllers = trierarch_controllers::standby::Standby::prepare(self.controllers, Arc::clone(&snapshot));
         let config = trierarch_scheduler::Config::default();

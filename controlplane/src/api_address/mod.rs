@@ -1,8 +1,8 @@
 //! The API's floating address. Each master adds it to its certificate and competes for it, using only local state.
 
+mod candidacy;
 mod plan;
 
-use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, SocketAddrV4, TcpListener};
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
@@ -12,13 +12,14 @@ use std::time::Duration;
 use anyhow::ensure;
 use bytes::Bytes;
 use nix::sys::socket::{self, AddressFamily, Backlog, SockFlag, SockType, SockaddrStorage, sockopt};
-use trierarch_apiserver::ApiServer;
-use trierarch_network::floating::{Candidate, Config, FloatingOf};
+use tokio::sync::OnceCell;
+use trierarch_network::floating::{Config, FloatingOf};
 use trierarch_primitives::ip::Family;
 use trierarch_primitives::stored;
 use trierarch_raft::{Committed, Guard, Store, View};
 
-use self::plan::{Health, Record};
+pub(crate) use self::candidacy::Candidacy;
+use self::plan::Record;
 pub use self::plan::{IpSetting, Setting};
 use crate::features::NETWORK_SETTINGS;
 use crate::identity::pki::{Pki, write_private};
@@ -27,11 +28,8 @@ use crate::internal_record;
 const PREFIX: &[u8] = b"~api-address/setting/";
 const KEY: &[u8] = b"~api-address/setting/current";
 const FILE: &str = "pki/api-address.json";
-const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The first attempts fail whenever the cluster starts.
-const ATTEMPTS_PER_WARNING: u64 = 30;
 /// How long a stopping or unfit master keeps the address, so that its clients see their connections close.
 const CLOSE_DELAY: Duration = Duration::from_millis(100);
 
@@ -66,6 +64,7 @@ pub(crate) struct ApiAddress {
     option: Option<IpSetting>,
     listen: SocketAddr,
     floating: FloatingOf<IpAddr>,
+    withdrawn: OnceCell<()>,
     /// The additional socket of a master that does not listen on all addresses.
     pub listener: Option<Arc<TcpListener>>,
 }
@@ -90,6 +89,7 @@ impl ApiAddress {
                 assign: true,
                 state_file: None,
             }),
+            withdrawn: OnceCell::new(),
             listener: None,
         };
         let address = this.adopt(&store.view())?;
@@ -100,67 +100,16 @@ impl ApiAddress {
         Ok(this)
     }
 
-    /// Stores this master's option and follows the cluster's setting, until the future is dropped. It also announces
-    /// the master, because the setting changes the names in its certificate.
-    pub(crate) async fn run(&self, server: &ApiServer) {
-        let store_option = async {
-            let mut attempts = 0_u64;
-            while self.option.is_some()
-                && let Err(error) = self.store_option().await
-            {
-                attempts += 1;
-                if attempts.is_multiple_of(ATTEMPTS_PER_WARNING) {
-                    tracing::warn!(%error, "Could not store the API's floating address, retrying");
-                }
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-        };
-        let follow = async {
-            loop {
-                if let Err(error) = self.serve_until_changed(server).await {
-                    tracing::warn!(%error, "Could not apply the API's floating address, retrying");
-                    self.floating.set(BTreeMap::new());
-                    tokio::time::sleep(RETRY_DELAY).await;
-                }
-            }
-        };
-        tokio::join!(store_option, follow);
-    }
-
-    /// Hands the address to another master while the API server stops.
+    /// Hands the address to another master while the API server stops. Further calls wait for the first.
     pub(crate) async fn withdraw(&self) {
-        if self.is_holder() {
-            tokio::time::sleep(CLOSE_DELAY).await;
-        }
-        let floating = self.floating.clone();
-        let _expires_anyway = tokio::task::spawn_blocking(move || floating.withdraw()).await;
-    }
-
-    async fn serve_until_changed(&self, server: &ApiServer) -> anyhow::Result<()> {
-        let (address, revision) = {
-            let view = self.store.view();
-            (self.adopt(&view)?, view.revision())
-        };
-        let serve = async {
-            tokio::join!(
-                crate::masters::announce(self.store.clone(), self.pki.names()),
-                self.compete(address, server)
-            );
-            std::future::pending().await
-        };
-        let changed = async {
-            // A watch fails if a snapshot replaces the state.
-            if async { self.store.watch(PREFIX, revision).await?.next().await }
-                .await
-                .is_err()
-            {
-                tokio::time::sleep(CHECK_INTERVAL).await;
+        let withdraw = || async {
+            if self.is_holder() {
+                tokio::time::sleep(CLOSE_DELAY).await;
             }
+            let floating = self.floating.clone();
+            let _expires_anyway = tokio::task::spawn_blocking(move || floating.withdraw()).await;
         };
-        tokio::select! {
-            () = serve => Ok(()),
-            () = changed => Ok(()),
-        }
+        self.withdrawn.get_or_init(withdraw).await;
     }
 
     /// Puts the current address into the certificate and the file, and returns it.
@@ -176,34 +125,6 @@ impl ApiAddress {
             tracing::warn!(%error, "Could not save the API's floating address");
         }
         Ok(record.address)
-    }
-
-    async fn compete(&self, address: Option<SocketAddr>, server: &ApiServer) {
-        let Some(address) = address.filter(|address| self.listens_on(*address)) else {
-            if let Some(address) = address {
-                tracing::warn!(%address, "This master does not listen on the API's floating address: restart it");
-            }
-            return self.floating.set(BTreeMap::new());
-        };
-        let staleness = server.staleness();
-        let (mut health, mut last) = (Health::default(), None);
-        loop {
-            let is_ready = self.store.ready(CHECK_INTERVAL).await.is_ok() && staleness.borrow().is_none();
-            let status = self.store.status();
-            let is_member = status.members.iter().any(|member| member.id == status.node_id);
-            let candidate = Candidate {
-                rank: status.node_id.try_into().unwrap_or(u16::MAX),
-                fallback: !health.check(is_ready && is_member, status.heard_ms, self.is_holder()),
-            };
-            if last.replace(candidate) != Some(candidate) {
-                if candidate.fallback && self.is_holder() {
-                    server.close_connections_to(address.ip());
-                    tokio::time::sleep(CLOSE_DELAY).await;
-                }
-                self.floating.set([(address.ip(), candidate)].into());
-            }
-            tokio::time::sleep(CHECK_INTERVAL).await;
-        }
     }
 
     async fn store_option(&self) -> anyhow::Result<()> {

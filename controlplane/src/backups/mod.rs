@@ -7,6 +7,7 @@ mod target;
 mod tests;
 
 use std::num::NonZeroUsize;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,6 +16,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 use trierarch_raft::Store;
+use trierarch_supervision::{Component, Context, StartError};
 
 pub use self::target::Target;
 use crate::clock;
@@ -35,49 +37,98 @@ pub struct Schedule {
     pub keep: NonZeroUsize,
 }
 
-/// Returns the source of the metric that reports a failed backup. It does not rely on the file [`FAILURE`], which
-/// cannot be written to a full disk.
-pub(crate) fn metrics(is_failing: Arc<AtomicBool>) -> Arc<trierarch_metrics::Source> {
-    Arc::new(move |scrape| {
-        scrape
-            .gauge(
-                "trierarch_raft_backup_failing",
-                "Whether the last scheduled backup failed.",
-            )
-            .set(is_failing.load(Ordering::Relaxed));
-    })
+/// What scheduled backups need. Without a schedule, none are taken.
+pub(crate) struct Setup {
+    pub schedule: Option<Schedule>,
+    pub store: Store,
+    pub bundle: Bundle,
+    /// The path of the file [`FAILURE`].
+    pub failure_path: PathBuf,
+    pub is_failing: AtomicBool,
 }
 
-/// Takes backups according to the schedule, if there is one, until the future is dropped.
-pub(crate) async fn run_schedule(
-    schedule: Option<Schedule>,
-    store: Store,
-    bundle: Bundle,
-    data_dir: PathBuf,
-    is_failing: Arc<AtomicBool>,
-) {
-    let failure_path = data_dir.join(FAILURE);
-    let _there_was_none = std::fs::remove_file(&failure_path);
-    let Some(schedule) = schedule else { return };
-    tracing::info!(advice = crate::encryption::KEEP_THE_TOKEN, "Scheduled backups");
-    loop {
-        let started_at = clock::now();
-        let outcome = back_up_if_due(&schedule, &store, &bundle, started_at).await;
-        is_failing.store(outcome.is_err(), Ordering::Relaxed);
-        let next = match outcome {
-            Ok(next) => {
-                let _there_was_none = std::fs::remove_file(&failure_path);
-                next
-            }
-            Err(error) => {
-                let error = format!("{error:#}");
-                tracing::error!(error, "Could not save a backup, trying again");
-                let _it_is_logged = pki::write_private(&failure_path, error.as_bytes());
-                clock::now() + CHECK_INTERVAL.min(schedule.every)
-            }
+impl Setup {
+    /// Returns the source of the metric that reports a failed backup. It does not rely on the file [`FAILURE`], which
+    /// cannot be written to a full disk.
+    pub(crate) fn metrics(self: &Arc<Self>) -> Arc<trierarch_metrics::Source> {
+        let setup = Arc::clone(self);
+        Arc::new(move |scrape| {
+            let help = "Whether the last scheduled backup failed.";
+            let is_failing = setup.is_failing.load(Ordering::Relaxed);
+            scrape.gauge("trierarch_raft_backup_failing", help).set(is_failing);
+        })
+    }
+}
+
+/// The component that takes backups according to the schedule.
+pub(crate) struct StoreBackups {
+    setup: Arc<Setup>,
+    /// From the start of the last attempt to the next one. A clock that is set back also ends this pause.
+    pause: Range<Timestamp>,
+}
+
+pub(crate) enum Message {
+    /// It is time to look at the wall clock.
+    CheckDue,
+    /// An attempt has ended. On success, it names the time of the next one.
+    AttemptEnded(anyhow::Result<Timestamp>),
+}
+
+impl Component for StoreBackups {
+    type Input = Arc<Setup>;
+    type Message = Message;
+
+    /// A large store may be uploaded over a slow link.
+    const TIME_LIMIT: Duration = Duration::from_secs(6 * 3600);
+
+    async fn start(setup: Arc<Setup>, context: &Context<Message>) -> Result<Self, StartError> {
+        if !setup.is_failing.load(Ordering::Relaxed) {
+            let _there_was_none = std::fs::remove_file(&setup.failure_path);
+        }
+        if setup.schedule.is_some() {
+            tracing::info!(advice = crate::encryption::KEEP_THE_TOKEN, "Scheduled backups");
+            context.notify(Message::CheckDue);
+        }
+
+        let now = clock::now();
+        Ok(Self { setup, pause: now..now })
+    }
+
+    async fn handle(&mut self, message: Message, context: &Context<Message>) {
+        let Some(schedule) = self.setup.schedule.clone() else {
+            return;
         };
-        while (started_at..next).contains(&clock::now()) {
-            tokio::time::sleep(next.duration_since(clock::now()).unsigned_abs().min(CHECK_INTERVAL)).await;
+        if let Message::AttemptEnded(outcome) = message {
+            self.report(&outcome, context);
+            self.pause.end = outcome.unwrap_or_else(|_| clock::now() + CHECK_INTERVAL.min(schedule.every));
+        }
+
+        let now = clock::now();
+        if self.pause.contains(&now) {
+            let left = self.pause.end.duration_since(now).unsigned_abs();
+            return context.after(left.min(CHECK_INTERVAL), Message::CheckDue);
+        }
+
+        self.pause = now..now;
+        let setup = Arc::clone(&self.setup);
+        context.start(async move {
+            let outcome = back_up_if_due(&schedule, &setup.store, &setup.bundle, now).await;
+            Message::AttemptEnded(outcome)
+        });
+    }
+}
+
+impl StoreBackups {
+    fn report(&self, outcome: &anyhow::Result<Timestamp>, context: &Context<Message>) {
+        crate::store::record_outcome(&self.setup.store, context, outcome);
+        self.setup.is_failing.store(outcome.is_err(), Ordering::Relaxed);
+
+        if let Err(error) = outcome {
+            let error = format!("{error:#}");
+            tracing::error!(error, "Could not save a backup, trying again");
+            let _it_is_logged = pki::write_private(&self.setup.failure_path, error.as_bytes());
+        } else {
+            let _there_was_none = std::fs::remove_file(&self.setup.failure_path);
         }
     }
 }

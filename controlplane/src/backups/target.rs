@@ -11,10 +11,10 @@ use futures::TryStreamExt as _;
 use object_store::aws::AmazonS3Builder;
 use object_store::path::Path as Key;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _};
-use tokio::task::spawn_blocking;
 use trierarch_primitives::atomic_file::{self, Durability};
 use trierarch_primitives::stored;
 use trierarch_raft::backup::Backup;
+use trierarch_supervision::spawn_blocking;
 
 use super::plan;
 

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
+use trierarch_supervision::{Child, Components};
+
 use super::*;
+use crate::encryption::tests::fixture::{new_bundle, open_store, until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -84,6 +87,45 @@ async fn backups_run_when_due_and_prune_only_their_own_series() {
             .iter()
             .all(|hour| directory.join(name(&bundle, *hour)).exists())
     );
+    store.close().await;
+}
+
+#[actix_rt::test]
+async fn a_crash_causes_no_second_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let bundle = new_bundle();
+    let store = open_store(dir.path(), 1, &bundle).await;
+    store.initialize().await.unwrap();
+    store.linearizable_view(HOUR).await.unwrap();
+
+    let directory = dir.path().join("backups");
+    let setup = Arc::new(Setup {
+        schedule: Some(Schedule {
+            target: Target::Directory(directory.clone()),
+            every: HOUR,
+            keep: NonZeroUsize::MAX,
+        }),
+        store: store.clone(),
+        bundle,
+        failure_path: dir.path().join(FAILURE),
+        is_failing: AtomicBool::new(false),
+    });
+    let components = Components::default();
+    let tree = components.start(vec![Child::new::<StoreBackups>("backups", setup)]);
+    let last_success = || components.list()[0].last_success;
+    let write_times = || {
+        let files = std::fs::read_dir(&directory).unwrap();
+        Vec::from_iter(files.map(|file| file.unwrap().metadata().unwrap().modified().unwrap()))
+    };
+    until("the first backup is saved", || last_success().is_some()).await;
+    let first_success = last_success();
+    let written = write_times();
+
+    assert!(components.crash("backups"));
+    until("the schedule runs again", || last_success() != first_success).await;
+    assert_eq!(write_times(), written);
+
+    tree.stop().await;
     store.close().await;
 }
 

@@ -1,75 +1,31 @@
-//! The background task of every master. It decrypts new keys, checks the master's KMS plugin, reports the master's
+//! One round of maintenance. It decrypts new keys, checks the master's KMS plugin, reports the master's
 //! configuration and erases old versions from its disk. On the leader it also executes the steps of [`plan`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use futures::future::OptionFuture;
 use futures::{StreamExt as _, TryStreamExt as _};
 use trierarch_apiserver::clock::Deadline;
 use trierarch_apiserver::storage::encryption::envelope::key_id;
 use trierarch_apiserver::storage::encryption::keyring::{Keyring, Phase};
-use trierarch_primitives::backoff;
-use trierarch_raft::{Durability, Record, View, WatchError};
+use trierarch_raft::{Durability, Record, View};
 
 use super::plan::{self, Step};
-use super::{
-    Encryption, KEY_PREFIX, KeyringChanged, OUTAGE_RETRY_DELAY, RETRY_DELAY, Report, TIMEOUT, keyring, objects, put,
-    txn,
-};
+use super::{Encryption, RETRY_DELAY, Report, TIMEOUT, keyring, objects, put, txn};
 
 /// The number of objects that are rewritten at the same time.
 const REWRITES_IN_FLIGHT: usize = 8;
 /// The interval of checks that no event announces: the expiry of the history, and a KMS plugin's key.
-const CHECK_INTERVAL: Duration = Duration::from_secs(60);
+pub(super) const CHECK_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Encryption {
-    /// Runs until the store closes. Without a KMS plugin or a change in progress, it has no timer.
-    pub(crate) async fn run(self: Arc<Self>) {
-        tokio::select! {
-            () = self.maintain() => {}
-            () = self.answer_proposals(), if self.providers.uses_kms() => {}
-        }
-    }
-
-    async fn maintain(&self) {
-        let mut leadership = self.store.leadership();
-        let (mut backoff, mut next_kms_check) = (RETRY_DELAY, Deadline::after(Duration::ZERO));
-        loop {
-            let is_leader = leadership.borrow_and_update().established;
-            let revision = self.store.view().revision();
-            let (pause, problem) = match self.round(is_leader, &mut next_kms_check).await {
-                Ok(pause) => {
-                    backoff = RETRY_DELAY;
-                    (pause, None)
-                }
-                Err(error) if error.is::<KeyringChanged>() => continue,
-                Err(error) => {
-                    let pause = self
-                        .cipher
-                        .outage()
-                        .map_or(backoff, |_| backoff.min(OUTAGE_RETRY_DELAY));
-                    backoff = backoff::doubled(backoff, CHECK_INTERVAL);
-                    (Some(pause), Some(format!("{error:#}")))
-                }
-            };
-            self.set_problem(problem);
-            let changed = self.next_change(KEY_PREFIX.as_bytes(), revision);
-            tokio::select! {
-                changed = changed => if matches!(changed, Err(WatchError::Closed)) {
-                    return;
-                },
-                changed = leadership.changed() => if changed.is_err() {
-                    return;
-                },
-                Some(()) = OptionFuture::from(pause.map(tokio::time::sleep)) => {}
-            }
-        }
-    }
-
     /// Does what is due. Returns the time after which another round is needed even if nothing changes.
-    async fn round(&self, is_leader: bool, next_kms_check: &mut Deadline) -> anyhow::Result<Option<Duration>> {
+    pub(super) async fn round(
+        &self,
+        is_leader: bool,
+        next_kms_check: &mut Deadline,
+    ) -> anyhow::Result<Option<Duration>> {
         if let Err(error) = self.load_keys().await {
             self.set_problem(Some(format!("{error:#}")));
             self.step_aside().await;

@@ -6,6 +6,7 @@
 
 mod config;
 mod kms;
+mod maintenance;
 mod migration;
 mod plan;
 mod proposal;
@@ -29,7 +30,9 @@ use trierarch_apiserver::storage::encryption::keyring::{Keyring, Phase};
 use trierarch_raft::{Cause, Committed, Guard, NodeId, Op, Store, Txn, TxnId, View, WatchError};
 
 pub use self::config::Config;
+pub(crate) use self::maintenance::Maintenance;
 use self::plan::Facts;
+pub(crate) use self::proposal::Proposals;
 use self::providers::Providers;
 pub use self::status::{KeyStatus, ResourceStatus, Status};
 use crate::identity::Bundle;
@@ -55,7 +58,7 @@ pub(crate) struct Encryption {
     store: Store,
     cipher: Arc<Cipher>,
     providers: Arc<Providers>,
-    /// The error of the background task's last round.
+    /// The error of the last round of [`Maintenance`].
     problem: Mutex<Option<String>>,
 }
 
@@ -299,7 +302,7 @@ impl Encryption {
         call: impl FnOnce(&Providers) -> anyhow::Result<T> + Send + 'static,
     ) -> anyhow::Result<T> {
         let providers = Arc::clone(&self.providers);
-        tokio::task::spawn_blocking(move || call(&providers)).await?
+        trierarch_supervision::spawn_blocking(move || call(&providers)).await?
     }
 }
 

@@ -3,6 +3,7 @@
 //! The proposing master stores the new keyring under another key, and waits for an answer from each member. A proposal
 //! has no effect by itself, so one that a crash leaves behind is harmless, and the next one replaces it.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::bail;
@@ -12,14 +13,56 @@ use trierarch_apiserver::clock::Deadline;
 use trierarch_apiserver::storage::encryption::envelope::KeyId;
 use trierarch_apiserver::storage::encryption::keyring::Keyring;
 use trierarch_raft::{Committed, Guard, NodeId, Op, View, WatchError};
+use trierarch_supervision::{Component, Context, StartError};
 
 use super::{Encryption, KeyringChanged, RETRY_DELAY, TIMEOUT, put, txn};
+use crate::store::{PrefixWatch, record_outcome};
 
 /// The prefix of the proposal and the answers. It differs from that of the keyring, whose changes end a retry's pause.
 const PREFIX: &str = "~encryption/proposal/";
-const PROPOSAL_KEY: Bytes = Bytes::from_static(b"~encryption/proposal/keyring");
+const PROPOSAL: &[u8] = b"~encryption/proposal/keyring";
+const PROPOSAL_KEY: Bytes = Bytes::from_static(PROPOSAL);
 /// The time that the members have to answer.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The component that answers each proposal. It is idle on a master without a KMS plugin.
+pub(crate) struct Proposals {
+    encryption: Arc<Encryption>,
+    changes: PrefixWatch,
+}
+
+pub(crate) enum Message {
+    /// The proposal has changed, or a retry is due.
+    AnswerDue,
+}
+
+impl Component for Proposals {
+    type Input = Arc<Encryption>;
+    type Message = Message;
+
+    async fn start(encryption: Arc<Encryption>, context: &Context<Message>) -> Result<Self, StartError> {
+        if encryption.providers.uses_kms() {
+            context.notify(Message::AnswerDue);
+        }
+
+        let changes = PrefixWatch::new(&encryption.store, PROPOSAL, Duration::ZERO);
+        Ok(Self { encryption, changes })
+    }
+
+    async fn handle(&mut self, Message::AnswerDue: Message, context: &Context<Message>) {
+        context.cancel_timer(&Message::AnswerDue);
+
+        let view = self.encryption.store.view();
+        let outcome = self.encryption.answer(&view).await;
+        record_outcome(&self.encryption.store, context, &outcome);
+        if let Err(error) = outcome {
+            tracing::debug!(error = format!("{error:#}"), "Could not answer a proposal of new keys");
+            context.after(RETRY_DELAY, Message::AnswerDue);
+        }
+
+        self.changes.notify_after(view.revision(), context, Message::AnswerDue);
+    }
+}
 
 /// A member's answer to the latest proposal that it has seen.
 #[derive(Debug, Serialize, Deserialize)]
@@ -110,24 +153,6 @@ impl Encryption {
             let changed = self.next_change(PREFIX.as_bytes(), view.revision());
             if let Ok(Err(error @ WatchError::Closed)) = tokio::time::timeout(deadline.left(), changed).await {
                 bail!(error);
-            }
-        }
-    }
-
-    /// Answers each proposal, until the store closes.
-    pub(super) async fn answer_proposals(&self) {
-        let key = PROPOSAL_KEY;
-        loop {
-            let view = self.store.view();
-            let answered = self.answer(&view).await;
-            if let Err(error) = &answered {
-                tracing::debug!(error = format!("{error:#}"), "Could not answer a proposal of new keys");
-            }
-            tokio::select! {
-                changed = self.next_change(&key, view.revision()) => if matches!(changed, Err(WatchError::Closed)) {
-                    return;
-                },
-                () = tokio::time::sleep(RETRY_DELAY), if answered.is_err() => {}
             }
         }
     }

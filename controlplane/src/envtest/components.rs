@@ -1,23 +1,24 @@
 //! Selects and starts the initial objects and the controllers of a fixture.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use anyhow::Context as _;
-use futures::future::OptionFuture;
 use serde_json::json;
 use trierarch_api::ObjectKey;
-use trierarch_apiserver::aggregation::availability;
 use trierarch_apiserver::local::Patch;
 use trierarch_apiserver::{ApiServer, Local, User};
+use trierarch_controllers::node_lifecycle::NodeLiveness;
 use trierarch_controllers::resources::{CONFIG_MAPS, NODES};
-use trierarch_controllers::{Cluster, Manager};
-use trierarch_scheduler::Scheduler;
+use trierarch_controllers::{Cluster, ControllerGroup, Factory};
+use trierarch_scheduler::SchedulerGroup;
+use trierarch_supervision::Child;
 
 use super::{Config, nodes};
 use crate::bootstrap;
+use crate::extension_probes::{Prober, Probes};
 use crate::identity::{Bundle, Purpose};
 use crate::local::InProcess;
+use crate::rounds::{RoundTimer, Rounds};
 use crate::token_secrets::TokenSecrets;
 
 /// The controllers whose work kube-apiserver does itself.
@@ -39,7 +40,6 @@ const NEVER: [&str; 7] = [
     // envtest does not pass the CA of the serving certificate.
     "kube-apiserver-serving-clustertrustbundle-publisher-controller",
 ];
-const EXTENSION_PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 fn local(api: &Arc<ApiServer>, user: &str) -> Local {
     Local::new(Arc::clone(api), User::system(user))
@@ -92,34 +92,40 @@ pub(super) async fn run(api: &Arc<ApiServer>, config: &Config, stop: impl Future
         root_ca_pem: config.certificate_pem.clone(),
         ..Default::default()
     };
+    let clock = trierarch_controllers::clock::system();
+    let liveness = NodeLiveness::new(Arc::clone(&clock));
+
     // The controllers need not wait for nodes to reconnect after an election.
-    let mut controllers = trierarch_controllers::all(&cluster, &settings, jiff::Timestamp::UNIX_EPOCH);
-    controllers.push(Arc::new(TokenSecrets {
+    let mut factories = trierarch_controllers::factories(&cluster, liveness, &settings, jiff::Timestamp::UNIX_EPOCH);
+    factories.push(Factory::stateless(TokenSecrets {
         server: Arc::clone(api),
         ca_pem: settings.root_ca_pem,
     }));
-    controllers.retain(|one| ALWAYS.contains(&one.name()) || config.controllers && !NEVER.contains(&one.name()));
+    factories.retain(|one| ALWAYS.contains(&one.name()) || config.controllers && !NEVER.contains(&one.name()));
     if config.nodes > 0 {
-        controllers.push(Arc::new(nodes::Kubelets));
+        factories.push(Factory::stateless(nodes::Kubelets));
     }
-    let clock = trierarch_controllers::clock::system();
-    let controllers = Manager::start_these(cluster, Arc::clone(&clock), controllers).await;
+
+    let controllers = ControllerGroup::new(cluster, Arc::clone(&clock), factories, None);
     let scheduler = config.scheduler.then(|| {
         let client = Arc::new(InProcess::new(local(api, "system:kube-scheduler")));
-        Scheduler::start(client, clock, trierarch_scheduler::Config::default())
+        SchedulerGroup::new(client, clock, trierarch_scheduler::Config::default(), None)
     });
-    let scheduler = OptionFuture::from(scheduler).await;
-    let probe_extensions = async {
-        let local = local(api, "system:apiserver");
-        loop {
-            tokio::time::sleep(EXTENSION_PROBE_INTERVAL).await;
-            availability::check(api, &local, true).await;
-        }
+    let probes = Probes {
+        server: Arc::clone(api),
+        local: local(api, "system:apiserver"),
+        rounds: Rounds::default(),
+        rounds_per_probe: 1,
     };
-    tokio::select! {
-        () = stop => {}
-        () = probe_extensions => {}
-    }
-    OptionFuture::from(scheduler.map(trierarch_scheduler::Handle::stop)).await;
-    controllers.stop().await;
+
+    // The caller's runtime need not be an actix system.
+    let tree = api.components().start_thread("leader", move || {
+        let mut children = vec![controllers.child()];
+        children.extend(scheduler.as_ref().map(SchedulerGroup::child));
+        children.push(Child::new::<RoundTimer>("leader-timer", probes.rounds.clone()));
+        children.push(Child::new::<Prober>("extension-probes", probes.clone()));
+        children
+    });
+    stop.await;
+    tree.stop().await;
 }

@@ -23,6 +23,7 @@ use trierarch_apiserver::{ApiServer, ServiceAccountKeys, Settings, server};
 use trierarch_raft::{Store, StoreConfig};
 use trierarch_tls::pem::certificates;
 
+pub use crate::deprecated::envtest::*;
 use crate::identity::pki::{self, Pki};
 use crate::identity::{Bundle, Names, Purpose};
 
@@ -57,14 +58,6 @@ pub struct Config {
 ///
 /// # Errors
 /// Fails if a key or certificate is unusable, or if the store cannot be opened or stops.
-pub async fn serve(listener: TcpListener, config: Config, stop: impl Future<Output = ()>) -> anyhow::Result<()> {
-    Box::pin(serve_with(listener, config, Extras::default(), stop)).await
-}
-
-/// Like [`serve`], with features that a master does not have.
-///
-/// # Errors
-/// As [`serve`].
 pub async fn serve_with(
     listener: TcpListener,
     mut config: Config,

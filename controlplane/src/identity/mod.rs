@@ -7,6 +7,7 @@ pub mod csr;
 mod groups;
 pub mod pki;
 pub mod presented;
+pub(crate) mod renewal;
 pub mod reserved;
 mod rotation;
 

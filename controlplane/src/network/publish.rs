@@ -1,7 +1,8 @@
 //! Keeps the settings' ConfigMap and the default ServiceCIDR equal to the settings in effect.
 
+use std::sync::Arc;
+
 use serde_json::json;
-use tokio::sync::watch;
 use trierarch_api::admission::network_settings::read;
 use trierarch_api::cluster_network::{CONFIG_MAP, ClusterNetwork, KEY, NAMESPACE};
 use trierarch_api::service_cidr::{self, SERVICE_CIDRS};
@@ -9,6 +10,9 @@ use trierarch_api::{ApiError, Snapshot};
 use trierarch_apiserver::local::{DeleteOptions, Patch};
 use trierarch_apiserver::{ApiServer, Local, network};
 use trierarch_controllers::resources::CONFIG_MAPS;
+use trierarch_supervision::{Component, Context, StartError};
+
+use crate::rounds::{Round, Rounds};
 
 /// The number of rounds after which a failed write is repeated.
 const RETRY_ROUNDS: usize = 10;
@@ -27,17 +31,40 @@ pub(crate) async fn at_start(server: &ApiServer, local: &Local) -> Result<(), Ap
     }
 }
 
-/// Publishes the settings in each round, until the sender is dropped.
-pub(crate) async fn on_ticks<T>(server: &ApiServer, local: &Local, mut rounds: watch::Receiver<T>) {
-    let mut rounds_to_skip = 0;
-    while rounds.changed().await.is_ok() {
-        if rounds_to_skip > 0 {
-            rounds_to_skip -= 1;
-        } else if let Err(error) = publish(server, local).await
-            && error.reason.code() != 409
-        {
-            tracing::warn!(%error, "Could not publish the cluster's network settings, retrying");
-            rounds_to_skip = RETRY_ROUNDS;
+/// The component that publishes the settings in each round.
+pub(crate) struct Publisher {
+    server: Arc<ApiServer>,
+    local: Local,
+    rounds_to_skip: usize,
+}
+
+impl Component for Publisher {
+    type Input = (Arc<ApiServer>, Local, Rounds);
+    type Message = Round;
+
+    async fn start((server, local, rounds): Self::Input, context: &Context<Round>) -> Result<Self, StartError> {
+        rounds.subscribe(context, || Round::Began);
+        Ok(Self {
+            server,
+            local,
+            rounds_to_skip: 0,
+        })
+    }
+
+    async fn handle(&mut self, Round::Began: Round, context: &Context<Round>) {
+        if self.rounds_to_skip > 0 {
+            self.rounds_to_skip -= 1;
+            return;
+        }
+
+        match publish(&self.server, &self.local).await {
+            Ok(()) => context.succeeded(),
+            Err(error) if error.reason.code() == 409 => {}
+            Err(error) => {
+                tracing::warn!(%error, "Could not publish the cluster's network settings, retrying");
+                context.failed(&error);
+                self.rounds_to_skip = RETRY_ROUNDS;
+            }
         }
     }
 }

@@ -12,6 +12,9 @@
 
 pub mod agreed;
 mod arrivals;
+mod claims;
+mod content;
+mod follower;
 mod names;
 mod peers;
 #[cfg(test)]
@@ -26,13 +29,15 @@ use anyhow::{Context as _, bail};
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use serde_json::json;
-use tokio::time::{MissedTickBehavior, interval};
 use trierarch_apiserver::{ApiServer, User};
 use trierarch_images::{Claim, Digest, Image, Progress, PullError, Reference, RegistryOptions, Store, StoreError};
-use trierarch_primitives::backoff;
-use trierarch_raft::{Cause, Committed, Guard, Member, MemberRole, Op, Txn, TxnId, View, WatchError};
+use trierarch_raft::{Cause, Committed, Guard, Member, MemberRole, Op, Txn, TxnId, View};
+use trierarch_supervision::Reporter;
 
 use self::agreed::Entry;
+pub(crate) use self::claims::ClaimPublisher;
+pub(crate) use self::content::ContentFetcher;
+pub(crate) use self::follower::NameFollower;
 pub use self::names::ClusterNames;
 pub use self::peers::{ACCOUNT, Fetch, Peers};
 use self::peers::{FETCH_PATH, TlsPeers};
@@ -45,14 +50,10 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// The interval at which a push checks for the loss of quorum.
 const QUORUM_CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// The minimum interval between checks for claims, which are names changed directly in this master's content store.
-const CLAIMS_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum number of claims committed in one transaction.
 const CLAIMS_AT_ONCE: usize = 256;
 /// The interval of the full reconciliation.
 const REPAIR_INTERVAL: Duration = Duration::from_secs(600);
-/// The initial delay before retrying content that no other master provided. It doubles up to [`REPAIR_INTERVAL`].
-const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A name and its new entry.
 type Change = (Reference, Entry);
@@ -60,7 +61,7 @@ type Change = (Reference, Entry);
 /// Replicates images between this master and the others.
 pub struct Replication {
     images: Store,
-    raft: trierarch_raft::Store,
+    pub(crate) raft: trierarch_raft::Store,
     peers: Box<dyn Peers>,
     /// The cluster ID. It distinguishes this cluster from others that have used the content store, and from itself
     /// before a restore.
@@ -108,7 +109,7 @@ impl Replication {
         )
     }
 
-    /// Like [`Replication::new`], but follows rotations of the CA.
+    /// Creates a replication that trusts the CAs of the newest bundle.
     pub(crate) fn following(
         images: Store,
         raft: trierarch_raft::Store,
@@ -405,7 +406,7 @@ impl Replication {
         work: impl FnOnce(&Store) -> Result<T, StoreError> + Send + 'static,
     ) -> anyhow::Result<T> {
         let images = self.images.clone();
-        Ok(tokio::task::spawn_blocking(move || work(&images)).await??)
+        Ok(trierarch_supervision::spawn_blocking(move || work(&images)).await??)
     }
 
     /// Like [`Replication::on_disk`], for work that applies committed entries. Only one runs at a time, and each gets a
@@ -422,126 +423,11 @@ impl Replication {
         .await
     }
 
-    /// Keeps this master's names and content in sync with the committed entries and publishes local claims, until the
-    /// replicated store closes.
-    pub async fn repair(self: Arc<Self>) {
-        tokio::select! {
-            () = self.sync_names() => {}
-            () = self.sync_content() => {}
-        }
-    }
-
-    async fn sync_names(&self) {
-        let cluster = self.cluster_id.clone();
-        warn_on_error(
-            self.on_disk(move |images| images.serve_cluster(&cluster)).await,
-            "Could not record the existing image names",
-        );
-        tokio::select! {
-            () = self.follow_names() => {}
-            () = self.follow_claims() => {}
-        }
-    }
-
-    async fn follow_claims(&self) {
-        let mut arrivals = None;
-        loop {
-            arrivals = arrivals.or_else(|| arrivals::DirectoryWatch::watch(&self.images.claims_dir()));
-            let found = self.publish_all_claims().await;
-            let idle = arrivals.take_if(|_| matches!(found, Ok(false)));
-            warn_on_error(found, "Could not replicate a local image name to the other masters");
-            tokio::time::sleep(CLAIMS_INTERVAL).await;
-            if let Some(arrivals) = idle {
-                arrivals.wait_for_file().await;
-            }
-        }
-    }
-
-    async fn follow_names(&self) {
-        let mut repair_interval = interval(self.periods.shorten(REPAIR_INTERVAL));
-        repair_interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // Skips the first tick, which fires immediately, while the master is busy starting.
-        repair_interval.tick().await;
-        loop {
-            let mut changes = match self
-                .raft
-                .watch(agreed::PREFIX.as_bytes(), self.raft.view().revision())
-                .await
-            {
-                Ok(changes) => changes,
-                Err(WatchError::Compacted { .. }) => continue,
-                Err(WatchError::Closed) => return,
-            };
-            self.content_missing.notify_one();
-            loop {
-                tokio::select! {
-                    events = changes.next() => match events {
-                        Ok(events) => for name in events.iter().filter_map(|event| agreed::name(&event.record.key)) {
-                            // Applies the latest entry instead of the event. Otherwise masters that share a content
-                            // store would briefly undo each other's newer changes.
-                            if let Some(entry) = agreed::entry(&self.view().await, &name) {
-                                warn_on_error(self.apply_locally((name, entry)).await, "Could not change an image's name");
-                            }
-                        },
-                        Err(WatchError::Compacted { .. }) => break,
-                        Err(WatchError::Closed) => return,
-                    },
-                    _ = repair_interval.tick() => {
-                        // This also detects missing content.
-                        self.content_missing.notify_one();
-                        let now = (crate::clock::now() + self.periods.clock_offset(trierarch_images::UPLOAD_GRACE)).into();
-                        warn_on_error(self.on_disk(move |images| images.gc_orphans(now)).await, "Could not garbage-collect unused image content");
-                        warn_on_error(self.delete_expired_tombstones().await, "Could not remove expired records of deleted image names");
-                    }
-                }
-            }
-        }
-    }
-
-    /// Fetches the content of committed names that is missing locally.
-    async fn sync_content(&self) {
-        loop {
-            self.content_missing.notified().await;
-            let (mut backoff, mut fetched) = (RETRY_INTERVAL, Vec::new());
-            loop {
-                let missing = match self.apply_all_locally().await {
-                    Ok(missing) => missing,
-                    Err(error) => {
-                        warn_on_error::<()>(Err(error), "Could not change the names of images");
-                        break;
-                    }
-                };
-                let mut failures = Vec::new();
-                let fetched_before = std::mem::take(&mut fetched);
-                for (name, digest) in &missing {
-                    match self.fetch(name, digest).await {
-                        // Counts as a failure, so that the content is not fetched in a busy loop.
-                        Ok(true) if fetched_before.contains(digest) => {
-                            failures.push(format!("{name} is incomplete after it was fetched"))
-                        }
-                        Ok(true) => fetched.push(digest.clone()),
-                        Ok(false) => failures.push(format!("no master has {name}: push it again, or delete it")),
-                        Err(error) => failures.push(format!("{name}: {error:#}")),
-                    }
-                }
-                match failures.first() {
-                    // Everything was fetched. The next iteration applies the names.
-                    None if !missing.is_empty() => {}
-                    None => break,
-                    Some(first) => {
-                        tracing::warn!(
-                            count = failures.len(),
-                            error = first,
-                            "Could not fetch missing images from any other master, retrying"
-                        );
-                        tokio::select! {
-                            () = tokio::time::sleep(backoff) => {}
-                            () = self.content_missing.notified() => {}
-                        }
-                        backoff = backoff::doubled(backoff, REPAIR_INTERVAL);
-                    }
-                }
-            }
+    /// Records an outcome, and logs `message` as a warning if it is an error. The operation is retried later.
+    fn report<T>(&self, reporter: &Reporter, outcome: &anyhow::Result<T>, message: &'static str) {
+        crate::store::record_outcome(&self.raft, reporter, outcome);
+        if let Err(error) = outcome {
+            tracing::warn!(error = format!("{error:#}"), "{message}");
         }
     }
 
@@ -596,13 +482,6 @@ fn local_names(images: &Store) -> Result<BTreeMap<Reference, Digest>, StoreError
         .into_iter()
         .map(|record| (record.name, record.digest))
         .collect())
-}
-
-/// Logs `message` as a warning if `outcome` is an error. The operation is retried later.
-fn warn_on_error<T>(outcome: anyhow::Result<T>, message: &'static str) {
-    if let Err(error) = outcome {
-        tracing::warn!(error = format!("{error:#}"), "{message}");
-    }
 }
 
 async fn fetch(

@@ -14,6 +14,7 @@ use trierarch_images::registry::{Body, Registry, RegistryConfig};
 use trierarch_images::{Auth, Mirror};
 use trierarch_raft::StoreConfig;
 use trierarch_raft::experiment::{Fault, FaultKind};
+use trierarch_supervision::{Components, Tree};
 
 use super::*;
 
@@ -93,13 +94,13 @@ struct Master {
     raft: trierarch_raft::Store,
     replication: Arc<Replication>,
     registry: Registry,
-    /// The background repair task, which is started once the master is a member.
-    repair_task: Option<tokio::task::JoinHandle<()>>,
+    /// The components for repair, which are started once the master is a member.
+    repair: Option<Tree>,
 }
 
 impl Master {
     fn start_repair(&mut self) {
-        self.repair_task = Some(tokio::spawn(Arc::clone(&self.replication).repair()));
+        self.repair = Some(Components::default().start(crate::tree::image_repair(&self.replication)));
     }
 }
 
@@ -209,7 +210,7 @@ impl World {
                 raft,
                 replication: own,
                 registry,
-                repair_task: None,
+                repair: None,
             },
         );
     }
@@ -227,14 +228,12 @@ impl World {
         self.links.0.lock().remove(&self.addresses[number]);
         let Master {
             raft,
-            repair_task: task,
+            repair,
             replication: own,
             registry,
         } = self.masters.remove(&number).expect("it runs");
-        if let Some(handle) = task {
-            handle.abort();
-            // Waits until the task has actually stopped.
-            let _aborted = handle.await;
+        if let Some(tree) = repair {
+            tree.stop().await;
         }
         drop((own, registry));
         raft.close().await;

@@ -6,48 +6,67 @@ use std::time::Duration;
 
 use trierarch_apiserver::{ApiServer, ServiceAccountKeys};
 use trierarch_raft::Store;
+use trierarch_supervision::{Component, Context, StartError};
 
 use super::record;
 use crate::identity::{Bundle, Pki, Purpose, pki};
+use crate::store::{PrefixWatch, record_outcome};
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// The parts of a master that hold its credentials.
-pub(crate) struct Follower {
+#[derive(Clone)]
+pub(crate) struct Credentials {
     pub store: Store,
     pub server: Arc<ApiServer>,
     pub pki: Arc<Pki>,
     pub data_dir: PathBuf,
 }
 
-impl Follower {
-    /// Applies every new bundle, until the future is dropped.
-    pub(crate) async fn run(self) {
-        let mut saved_generation = self.pki.bundle.rotation.generation;
-        loop {
-            if let Err(error) = self.apply_and_wait(&mut saved_generation).await {
+/// The component that applies every new bundle.
+pub(crate) struct Follower {
+    credentials: Credentials,
+    changes: PrefixWatch,
+    /// The generation that is known to be on the disk. After a restart, a later one is saved again.
+    saved_generation: u64,
+}
+
+pub(crate) enum Message {
+    /// The stored bundle may have changed, or a retry is due.
+    CheckDue,
+}
+
+impl Component for Follower {
+    type Input = Credentials;
+    type Message = Message;
+
+    async fn start(credentials: Credentials, context: &Context<Message>) -> Result<Self, StartError> {
+        context.notify(Message::CheckDue);
+        Ok(Self {
+            changes: PrefixWatch::new(&credentials.store, record::PREFIX, RETRY_DELAY / 10),
+            saved_generation: credentials.pki.bundle.rotation.generation,
+            credentials,
+        })
+    }
+
+    async fn handle(&mut self, Message::CheckDue: Message, context: &Context<Message>) {
+        let outcome = self.credentials.apply(&mut self.saved_generation).await;
+        record_outcome(&self.credentials.store, context, &outcome);
+
+        match outcome {
+            Ok(revision) => self.changes.notify_after(revision, context, Message::CheckDue),
+            Err(error) => {
                 tracing::warn!(
                     error = format!("{error:#}"),
                     "Could not apply the cluster's newest credentials, trying again"
                 );
-                tokio::time::sleep(RETRY_DELAY).await;
+                context.after(RETRY_DELAY, Message::CheckDue);
             }
         }
     }
+}
 
-    async fn apply_and_wait(&self, saved_generation: &mut u64) -> anyhow::Result<()> {
-        let revision = self.apply(saved_generation).await?;
-        // A watch fails if a snapshot replaces the state. The next round reads the record in any case.
-        let has_changed = match self.store.watch(record::PREFIX, revision).await {
-            Ok(mut changes) => changes.next().await.is_ok(),
-            Err(_compacted) => false,
-        };
-        if !has_changed {
-            tokio::time::sleep(RETRY_DELAY / 10).await;
-        }
-        Ok(())
-    }
-
+impl Credentials {
     /// Uses, saves and acknowledges the newest bundle, in that order: a master with a full disk must keep working, but
     /// must not let a rotation finish. Returns the revision that was read.
     async fn apply(&self, saved_generation: &mut u64) -> anyhow::Result<u64> {
@@ -63,7 +82,7 @@ impl Follower {
         }
         if generation != *saved_generation {
             let (data_dir, copy) = (self.data_dir.clone(), bundle.clone());
-            tokio::task::spawn_blocking(move || pki::save_bundle(&data_dir, &copy)).await??;
+            trierarch_supervision::spawn_blocking(move || pki::save_bundle(&data_dir, &copy)).await??;
             *saved_generation = generation;
         }
         record::acknowledge(&self.store, &bundle).await?;

@@ -13,7 +13,7 @@ mod routes;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use self::follower::Follower;
+pub(crate) use self::follower::{Credentials, Follower};
 pub(crate) use self::nodes::NodeCredentials;
 pub use self::record::{RecordError, backup, current};
 pub use self::routes::PATH;

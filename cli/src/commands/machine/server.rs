@@ -11,7 +11,7 @@ use trierarch_client::JoinToken;
 use trierarch_controlplane::backups::Target;
 use trierarch_controlplane::identity::pki;
 use trierarch_controlplane::join::load_membership;
-use trierarch_controlplane::master::{self, Extras, MasterConfig, Start};
+use trierarch_controlplane::master::{self, Start};
 use trierarch_network::Family;
 use trierarch_raft::OpenError;
 
@@ -177,23 +177,7 @@ pub fn run(mut args: Args) -> anyhow::Result<()> {
         .collect();
     let short_periods =
         trierarch_controlplane::short_periods::ShortPeriods(args.short_periods.map(Duration::from_secs));
-    let mut extras = Extras {
-        dns_names,
-        backups,
-        handover: args.handover,
-        on_serving: None,
-        short_periods,
-        encryption,
-        external,
-        audit,
-        api_address: None,
-        load_balancer_range,
-    };
-    if !args.supervised {
-        extras.on_serving = Some(Box::new(move || publish_instance(&instance, is_first_start)));
-    }
-    let [pod_cidr, service_cidr] = args.networks.ipv4();
-    let config = MasterConfig {
+    let mut config = master::Config {
         name,
         images_dir,
         data_dir: args.data_dir,
@@ -202,8 +186,7 @@ pub fn run(mut args: Args) -> anyhow::Result<()> {
         advertise,
         sans: args.sans.iter().filter_map(|name| name.parse().ok()).collect(),
         start,
-        pod_cidr: (pod_cidr.address(), pod_cidr.prefix()),
-        service_cidr: (service_cidr.address(), service_cidr.prefix()),
+        network,
         cluster_domain: args.networks.cluster_domain,
         certificate_lifetime: Duration::from_secs(args.certificate_seconds.into()),
         node_grace: Duration::from_millis(args.node_grace_ms),
@@ -212,12 +195,23 @@ pub fn run(mut args: Args) -> anyhow::Result<()> {
         history_bytes_max: args.history_size,
         experiments: args.experiments,
         snapshot_after_entries: args.snapshot_after_entries,
+        registry: Default::default(),
+        dns_names,
+        backups,
+        handover: args.handover,
+        on_serving: None,
+        short_periods,
+        encryption,
+        external,
+        audit,
+        api_address,
+        load_balancer_range,
     };
-    let mut options = master::Options::default();
-    options.registry.aliases = args.registry_aliases;
-    options.network = Some(network);
-    options.api_address = api_address;
-    let run = || master::run_with_options(config, extras, options).map(|()| AfterStop::Exit);
+    config.registry.aliases = args.registry_aliases;
+    if !args.supervised {
+        config.on_serving = Some(Box::new(move || publish_instance(&instance, is_first_start)));
+    }
+    let run = || master::serve(config).map(|()| AfterStop::Exit);
     restart::on_change(detected, args.join, run).map_err(with_exit_code)
 }
 

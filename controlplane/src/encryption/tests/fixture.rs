@@ -13,6 +13,7 @@ use trierarch_apiserver::server::serve_existing;
 use trierarch_apiserver::{ApiServer, Local, ServerHandle, ServiceAccountKeys, Settings, User};
 use trierarch_client::{Client, tls};
 use trierarch_raft::{Member, MemberRole, Store, StoreConfig};
+use trierarch_supervision::{Components, Tree};
 
 use crate::encryption::{Config, Encryption, Status};
 use crate::identity::pki::{self, Pki};
@@ -26,7 +27,7 @@ pub(crate) struct Master {
     pub(crate) server: Arc<ApiServer>,
     pub(crate) encryption: Arc<Encryption>,
     pki: Pki,
-    task: Option<tokio::task::JoinHandle<()>>,
+    tree: Option<Tree>,
 }
 
 fn names() -> Names {
@@ -64,7 +65,7 @@ pub(crate) async fn add_member(leader: &Store, new: &Store) {
 }
 
 impl Master {
-    /// Starts or restarts a cluster of one master, without the background task.
+    /// Starts or restarts a cluster of one master, without its components.
     pub(crate) async fn alone(dir: &Path, bundle: &Bundle, config: Config) -> anyhow::Result<Self> {
         let store = open_store(dir, 1, bundle).await;
         store.initialize().await?;
@@ -72,7 +73,7 @@ impl Master {
         Self::start(store, bundle, config).await
     }
 
-    /// Starts a master without the background task.
+    /// Starts a master without its components.
     pub(crate) async fn start(store: Store, bundle: &Bundle, config: Config) -> anyhow::Result<Self> {
         let registry = Arc::new(Registry::with_builtins());
         let encryption = Encryption::start(&store, bundle, config, &registry).await;
@@ -96,7 +97,7 @@ impl Master {
             server: ApiServer::new(settings, store.clone(), registry)?,
             pki,
             store,
-            task: None,
+            tree: None,
         })
     }
 
@@ -105,11 +106,15 @@ impl Master {
     }
 
     pub(crate) fn run(&mut self) {
-        self.task = Some(tokio::spawn(Arc::clone(&self.encryption).run()));
+        let encryption = Arc::clone(&self.encryption);
+        let children = move || crate::tree::encryption(&encryption);
+        self.tree = Some(Components::default().start_thread("encryption", children));
     }
 
     pub(crate) async fn stop(self) {
-        self.task.inspect(tokio::task::JoinHandle::abort);
+        if let Some(tree) = self.tree {
+            tree.stop().await;
+        }
         self.store.close().await;
     }
 
