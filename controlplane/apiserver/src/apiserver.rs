@@ -1,11 +1,14 @@
 //! The server state that handlers, the in-process client and extra routes share. It contains no sockets.
 
+use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 use trierarch_api::{ApiError, Registry};
 use trierarch_raft::{Store, View};
+use trierarch_supervision::Components;
 
 use crate::authenticate::identity::User;
 use crate::authenticate::revocation::Revocations;
@@ -71,6 +74,9 @@ pub struct ApiServer {
     pub(crate) webhooks: Pool,
     pub(crate) staleness: Staleness,
     pub(crate) stopping: CancellationToken,
+    pub(crate) components: Components,
+    has_experiments: AtomicBool,
+    experiments_file: std::sync::OnceLock<PathBuf>,
 }
 
 /// An error that prevents the server from starting.
@@ -121,6 +127,9 @@ impl ApiServer {
             network: std::sync::OnceLock::new(),
             staleness: Staleness::new(&stopping),
             stopping,
+            components: Components::default(),
+            has_experiments: AtomicBool::new(false),
+            experiments_file: std::sync::OnceLock::new(),
             store,
             registry,
             settings,
@@ -131,6 +140,28 @@ impl ApiServer {
     /// Returns the underlying store.
     pub fn store(&self) -> &Store {
         &self.store
+    }
+
+    /// Internal: returns the components of this master, which the admin routes, `/readyz` and `/metrics` show.
+    #[doc(hidden)]
+    pub fn components(&self) -> &Components {
+        &self.components
+    }
+
+    /// Internal: allows administrators to crash components.
+    #[doc(hidden)]
+    pub fn enable_experiments(&self) {
+        self.has_experiments.store(true, Ordering::Relaxed);
+    }
+
+    /// Internal: allows administrators to crash components while `file` exists.
+    #[doc(hidden)]
+    pub fn follow_experiments_file(&self, file: PathBuf) {
+        let _only_the_first_counts = self.experiments_file.set(file);
+    }
+
+    pub(crate) fn accepts_experiments(&self) -> bool {
+        self.has_experiments.load(Ordering::Relaxed) || self.experiments_file.get().is_some_and(|file| file.exists())
     }
 
     /// Returns the registry of kinds.

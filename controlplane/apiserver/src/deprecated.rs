@@ -88,6 +88,49 @@ pub(crate) mod proxy_links {
     pub type Place = crate::proxy::links::ProxyLocation;
 }
 
+pub(crate) mod server {
+    use std::os::unix::net::UnixListener;
+    use std::sync::Arc;
+
+    use trierarch_api::Registry;
+    use trierarch_raft::Store;
+
+    use crate::apiserver::{ApiServer, SetupError};
+    use crate::config::Config;
+    use crate::server::{Prepared, ServerHandle};
+
+    /// Starts the server, and also serves the connections that are [passed](crate::hand_over) over `handover`.
+    ///
+    /// # Errors
+    /// Returns [`SetupError`] if a key, certificate or socket is unusable.
+    #[deprecated = "use `ApiServer::new` and `serve_existing`"]
+    pub fn serve_with_handover(
+        config: Config,
+        handover: Option<UnixListener>,
+        store: Store,
+        registry: Arc<Registry>,
+    ) -> Result<ServerHandle, SetupError> {
+        Prepared::new(config, handover, store, registry).map(ServerHandle::start)
+    }
+
+    /// Starts the server, and calls `prepare` before the first request is served.
+    ///
+    /// # Errors
+    /// Returns [`SetupError`] if a key, certificate or socket is unusable.
+    #[deprecated = "use `ApiServer::new` and `serve_existing`"]
+    pub fn serve_prepared(
+        config: Config,
+        handover: Option<UnixListener>,
+        store: Store,
+        registry: Arc<Registry>,
+        prepare: impl FnOnce(&ApiServer),
+    ) -> Result<ServerHandle, SetupError> {
+        let server = Prepared::new(config, handover, store, registry)?;
+        prepare(server.api());
+        Ok(ServerHandle::start(server))
+    }
+}
+
 pub(crate) mod watch {
     #[deprecated = "renamed to `WatchEventType`"]
     pub use crate::handlers::watch::WatchEventType as Told;
@@ -120,6 +163,8 @@ impl crate::pipeline::quota::QuotaQueues {
 }
 
 pub(crate) mod root {
+    #[allow(deprecated, reason = "the function was released under this path too")]
+    pub use super::server::serve_with_handover;
     #[deprecated = "moved to `authenticate::identity`"]
     pub use crate::authenticate::identity;
     #[deprecated = "moved to `authorize::raft_access`"]

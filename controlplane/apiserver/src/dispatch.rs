@@ -27,7 +27,7 @@ pub use crate::message::call::{ApiRequest, ApiResponse, AuthorizedRequest, Body,
 use crate::message::negotiate;
 use crate::message::request_info::{Options, RequestInfo};
 use crate::monitoring::metrics::Timer;
-use crate::monitoring::{components, health, resource_metrics};
+use crate::monitoring::{components, health, resource_metrics, supervised};
 use crate::pipeline::encode;
 use crate::proxy::upgrade;
 use crate::server::connection::table::Rank;
@@ -46,8 +46,9 @@ const YAML_WEIGHT: usize = 8;
 /// Handles a request and returns its response.
 pub async fn handle(server: &Arc<ApiServer>, call: ApiRequest) -> ApiResponse {
     let options = Options::parse(&call.query);
-    let info = RequestInfo::parse(&call.method, &call.path, &options);
+    let mut info = RequestInfo::parse(&call.method, &call.path, &options);
     let mut timer = server.metrics.start(&server.registry, &info);
+    supervised::set_verb(&mut info);
     timer.set_content_type(call.headers.get("content-type").unwrap_or_default());
     let connection = call.connection.clone();
     let in_protobuf = info.is_resource && negotiate::prefers_protobuf(call.headers.get("accept"));
@@ -343,6 +344,9 @@ pub fn go_duration(text: &str) -> Option<Duration> {
 async fn route_non_resource(authorized: &AuthorizedRequest<'_>) -> Result<ApiResponse, ApiError> {
     let path = authorized.info.path.trim_end_matches('/');
     let server = authorized.server;
+    if let Some(crash) = supervised::Crash::of(authorized) {
+        return Box::pin(crash.perform(authorized)).await;
+    }
     if authorized.call.method != "GET" && authorized.call.method != "HEAD" {
         return Ok(page_not_found());
     }
@@ -350,6 +354,7 @@ async fn route_non_resource(authorized: &AuthorizedRequest<'_>) -> Result<ApiRes
         "" => Ok(discovery::paths(server)),
         "/version" => Ok(discovery::version()),
         "/healthz" | "/livez" | "/readyz" => Ok(health::run_all(server, path, authorized.options).await),
+        trierarch_supervision::PATH => Ok(supervised::list(server)),
         "/metrics" => Ok(server.metrics.scrape(server)),
         _ if path.starts_with(fairness::debug::PREFIX) => {
             let page = server.fairness.debug_page(path);

@@ -21,6 +21,8 @@ pub mod authenticate;
 pub mod authorize;
 pub mod bare;
 pub mod clock;
+#[doc(hidden)]
+pub mod components;
 pub mod config;
 mod deprecated;
 pub mod discovery;
@@ -45,6 +47,6 @@ pub use authenticate::identity::User;
 pub use config::{Config, ServiceAccountKeys, Settings};
 pub use local::Local;
 pub use server::connection::handover::hand_over;
-pub use server::{ServerHandle, serve, serve_with_handover};
+pub use server::{ServerHandle, serve};
 
 pub use crate::deprecated::root::*;

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex};
 use prometheus_client::metrics::counter::Counter;
 use tokio::sync::oneshot;
+use trierarch_supervision::{Scope, panic_text};
 
 use super::event::Event;
 use super::queue::{Item, Queue};
@@ -24,6 +25,8 @@ const ATTEMPTS_MAX: usize = 5;
 const BACKOFF_FACTOR: f64 = 1.5;
 /// A loss of events is logged again only after this time without one.
 const RECOVERY_TIME: Duration = Duration::from_secs(60);
+/// A sink that blocks for this long in one write makes the component stalled.
+const WRITE_TIME_LIMIT: Duration = Duration::from_secs(300);
 
 /// The cause of a failed write.
 pub type SinkError = Box<dyn std::error::Error + Send + Sync>;
@@ -95,6 +98,8 @@ pub(super) struct Backend {
     wake: Condvar,
     sink: Mutex<Box<dyn Sink>>,
     loss: Mutex<Option<Loss>>,
+    /// The run of the component to which the thread reports.
+    owner: Mutex<Scope>,
 }
 
 struct State {
@@ -126,7 +131,22 @@ impl Backend {
             wake: Condvar::new(),
             sink: Mutex::new(sink),
             loss: Mutex::default(),
+            owner: Mutex::default(),
         })
+    }
+
+    /// Makes the thread report to `owner`, and starts it if a failed thread has left events in the queue.
+    pub(super) fn attach(self: &Arc<Self>, owner: Scope) {
+        *self.owner.lock() = owner;
+
+        let mut state = self.state.lock();
+        if state.queue.len() != 0 {
+            self.ensure_thread(&mut state);
+        }
+    }
+
+    pub(super) fn queue_length(&self) -> usize {
+        self.state.lock().queue.len()
     }
 
     /// Queues an event without waiting. In the blocking modes, returns a channel that receives `true` once the event
@@ -179,10 +199,25 @@ impl Backend {
             let (backend, name) = (Arc::clone(self), format!("audit-{}", self.name));
             let thread = std::thread::Builder::new().name(name).spawn(move || backend.run());
             state.has_thread = thread.is_ok();
+            if let Err(error) = thread {
+                self.owner
+                    .lock()
+                    .exit(&format!("cannot start the thread audit-{}: {error}", self.name));
+            }
         }
     }
 
+    /// Runs the thread. Its panic is a crash of the owner, whose restart or the next event starts another thread.
     fn run(&self) {
+        if let Err(panic) = catch_unwind(AssertUnwindSafe(|| self.deliver_until_idle())) {
+            self.state.lock().has_thread = false;
+
+            let reason = format!("the thread audit-{} panicked: {}", self.name, panic_text(&*panic));
+            self.owner.lock().exit(&reason);
+        }
+    }
+
+    fn deliver_until_idle(&self) {
         loop {
             match self.next_batch() {
                 Some(batch) => self.deliver(batch),
@@ -246,7 +281,10 @@ impl Backend {
             self.write_with_retries(lines)
         };
         match &outcome {
-            Ok(()) => self.note_recovery(),
+            Ok(()) => {
+                self.owner.lock().succeeded();
+                self.note_recovery();
+            }
             Err(error) => self.lose(lines.len() as u64, &error.to_string()),
         }
         for waiter in waiters {
@@ -256,6 +294,7 @@ impl Backend {
 
     fn write_with_retries(&self, lines: &[Vec<u8>]) -> Result<(), SinkError> {
         let attempt = || {
+            let _working = self.owner.lock().working(WRITE_TIME_LIMIT);
             catch_unwind(AssertUnwindSafe(|| self.sink.lock().write(lines)))
                 .unwrap_or_else(|_panic| Err("the sink panicked".into()))
         };
@@ -283,6 +322,10 @@ impl Backend {
     /// Counts lost events, and logs the first loss of a period.
     fn lose(&self, events: u64, error: &str) {
         self.dropped.inc_by(events);
+        self.owner
+            .lock()
+            .note_error(&format_args!("the {} has lost events: {error}", self.name));
+
         let mut loss = self.loss.lock();
         let earlier = loss.as_ref().map(|loss| loss.events);
         *loss = Some(Loss {

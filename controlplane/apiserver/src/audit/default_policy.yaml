@@ -2,10 +2,10 @@ apiVersion: audit.k8s.io/v1
 kind: Policy
 omitStages: [RequestReceived]
 rules:
-  # Administration of the store, and reads of the audit log.
+  # Administration of the store, crashes of components, and reads of the audit log.
   - level: Metadata
     verbs: [backup, operate, rotate, experiment, audit]
-    nonResourceURLs: ["/raft/v1/*", "/trierarch/v1/audit"]
+    nonResourceURLs: ["/raft/v1/*", "/components/v1/*", "/trierarch/v1/audit"]
   # Access to running containers.
   - level: Metadata
     resources:

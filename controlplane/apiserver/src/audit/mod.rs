@@ -4,6 +4,7 @@
 //! them to a [`Sink`] on another thread. `search.rs` reads the log again.
 
 mod backend;
+pub(crate) mod delivery;
 mod event;
 mod event_json;
 pub(crate) mod extra;

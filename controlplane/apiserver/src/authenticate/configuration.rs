@@ -127,8 +127,8 @@ impl Authentication {
         })
     }
 
-    pub(crate) fn start_fetching_keys(&self) {
-        self.issuers.iter().for_each(|issuer| issuer.keys.start());
+    pub(crate) fn key_sets(&self) -> Vec<Arc<KeySet>> {
+        self.issuers.iter().map(|issuer| Arc::clone(&issuer.keys)).collect()
     }
 }
 

@@ -10,14 +10,17 @@ mod kubeconfig;
 mod limiter;
 pub(crate) mod lookups;
 mod options;
+pub(crate) mod reloader;
 pub(crate) mod reviewer;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use tokio_util::sync::CancellationToken;
+use parking_lot::Mutex;
+use tokio::sync::watch;
 use trierarch_api::ApiError;
+use trierarch_supervision::{Child, Components, Tree, spawn_blocking};
 
 use self::file::WatchedFile;
 pub use self::file::{ConfigError, ReadText};
@@ -26,11 +29,11 @@ pub use self::options::{
 };
 use crate::apiserver::ApiServer;
 use crate::authenticate::configuration::Authentication;
+use crate::authenticate::oidc::fetcher::{KeyFetcher, Providers};
+use crate::authenticate::oidc::keys::KeySet;
 use crate::authenticate::webhook::TokenWebhook;
 use crate::authorize::chain::Chain;
 
-/// The interval between two checks of the configuration files for changes.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 /// How long a changed file must stay the same before it is used. A file that is still being written can be valid and
 /// lack its last rules.
 const SETTLE_TIME: Duration = Duration::from_millis(250);
@@ -40,6 +43,10 @@ pub struct ExternalAuth {
     pub(crate) authentication: ArcSwap<Authentication>,
     pub(crate) token_webhook: Option<Arc<TokenWebhook>>,
     pub(crate) authorization: ArcSwap<Chain>,
+    /// The key sets of the providers in `authentication`.
+    key_sets: watch::Sender<Vec<Arc<KeySet>>>,
+    /// Set once a fetcher exists. It is `None` if that fetcher belongs to the tree of a server.
+    own_fetcher: OnceLock<Mutex<Option<Tree>>>,
     authentication_file: Option<WatchedFile>,
     authorization_file: Option<WatchedFile>,
     service_account_issuer: String,
@@ -89,6 +96,8 @@ impl ExternalAuth {
         let token_webhook = options.token_webhook.as_ref();
         let token_webhook = token_webhook.map(|webhook| TokenWebhook::new(webhook, read));
         Ok(Some(Arc::new(Self {
+            key_sets: watch::Sender::new(authentication.key_sets()),
+            own_fetcher: OnceLock::new(),
             authentication: ArcSwap::from_pointee(authentication),
             token_webhook: token_webhook.transpose()?.map(Arc::new),
             authorization: ArcSwap::from_pointee(authorization),
@@ -107,6 +116,7 @@ impl ExternalAuth {
             |this, file, text| {
                 let previous = this.authentication.load_full();
                 let next = Authentication::parse(&file.path, text, &this.service_account_issuer, &previous)?;
+                this.key_sets.send_replace(next.key_sets());
                 this.authentication.store(Arc::new(next));
                 Ok(())
             },
@@ -134,13 +144,13 @@ impl ExternalAuth {
             return Ok(());
         }
         let this = Arc::clone(self);
-        let change = tokio::task::spawn_blocking(move || select(&this)?.change());
+        let change = spawn_blocking(move || select(&this)?.change());
         let Ok(Some(content)) = change.await else {
             return Ok(());
         };
         tokio::time::sleep(SETTLE_TIME).await;
         let this = Arc::clone(self);
-        let applied = tokio::task::spawn_blocking(move || {
+        let applied = spawn_blocking(move || {
             select(&this).map_or(Ok(()), |file| {
                 file.apply_if_settled(content, |text| apply(&this, file, text))
             })
@@ -148,28 +158,31 @@ impl ExternalAuth {
         applied.await.unwrap_or(Ok(()))
     }
 
-    /// Keeps the providers' keys and the configuration up to date until `stopping` is cancelled.
-    pub(crate) async fn run(self: Arc<Self>, stopping: CancellationToken) {
-        let maintain = async {
-            loop {
-                self.authentication.load().start_fetching_keys();
-                if self.authentication_file.is_none() && self.authorization_file.is_none() {
-                    std::future::pending::<()>().await;
-                }
-                tokio::time::sleep(RELOAD_INTERVAL).await;
-                for error in self.reload().await {
-                    tracing::error!(
-                        error = &error as &dyn std::error::Error,
-                        "Kept the previous configuration because the changed file is unusable"
-                    );
-                }
-            }
-        };
-        stopping.run_until_cancelled(Box::pin(maintain)).await;
+    /// Declares that a server's tree runs the [`KeyFetcher`].
+    pub(crate) fn leave_keys_to_server(&self) {
+        *self.own_fetcher.get_or_init(Mutex::default).lock() = None;
+    }
+
+    /// Starts a [`KeyFetcher`] for a server that is only used in process, and so has no tree.
+    fn ensure_key_fetcher(&self) {
+        self.own_fetcher.get_or_init(|| {
+            let providers = Providers(self.key_sets.subscribe());
+            let children = move || vec![Child::new::<KeyFetcher>("oidc-keys", providers.clone())];
+            Mutex::new(Some(Components::default().start_thread("oidc", children)))
+        });
     }
 }
 
 impl ApiServer {
+    /// Internal: returns the input of the component that fetches the identity providers' keys.
+    #[doc(hidden)]
+    pub fn identity_providers(&self) -> Providers {
+        Providers(match &self.settings.external {
+            Some(external) => external.key_sets.subscribe(),
+            None => watch::channel(Vec::new()).1,
+        })
+    }
+
     /// Runs `step`, a function that authenticates or authorizes, and waits for the identity providers and webhooks
     /// that it needs. `step` may run several times, and only its last result counts.
     ///
@@ -179,9 +192,11 @@ impl ApiServer {
     /// # Errors
     /// Returns the error of `step`, or 429 if too many requests are already waiting for the same service.
     pub async fn with_external<T>(&self, mut step: impl FnMut() -> Result<T, ApiError>) -> Result<T, ApiError> {
-        if self.settings.external.is_none() {
+        let Some(external) = &self.settings.external else {
             return step();
-        }
+        };
+
+        external.ensure_key_fetcher();
         Box::pin(lookups::resolve(step)).await
     }
 }

@@ -15,6 +15,7 @@ use futures::future::OptionFuture;
 use futures::stream::{self, BoxStream, StreamExt as _};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tracing::Instrument as _;
 use trierarch_api::ApiError;
 
 use crate::clock::Deadline;
@@ -124,7 +125,7 @@ impl WorkerPool {
         };
         let work = TASK_PERMITS.scope(RefCell::new(permits), work);
         // the task is cancelled if the client disconnects
-        let mut work = AbortOnDrop(runtime.spawn(work));
+        let mut work = AbortOnDrop(runtime.spawn(work.in_current_span()));
         (&mut work.0).await.map_err(|_panic| panic_error())
     }
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use trierarch_api::ApiError;
+use trierarch_supervision::ComponentStatus;
 
 use crate::apiserver::ApiServer;
 use crate::message::call::ApiResponse;
@@ -20,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 fn checks(endpoint: &str) -> &'static [&'static str] {
     match endpoint {
         "/livez" => &["ping", "log"],
-        "/readyz" => &["ping", "log", "store", "encryption", "shutdown"],
+        "/readyz" => &["ping", "log", "store", "encryption", "components", "shutdown"],
         _ => &["ping", "log", "store"],
     }
 }
@@ -41,9 +42,20 @@ async fn check(server: &ApiServer, name: &str) -> Result<(), String> {
             None => server.store.ready(TIMEOUT).await.map_err(|error| error.to_string()),
         },
         "encryption" if Outage::of(&server.registry).is_some() => Err(outage::SUMMARY.to_owned()),
+        "components" => unhealthy(server, |component| component.serving).map_or(Ok(()), Err),
         "shutdown" if server.stopping.is_cancelled() => Err("the server is shutting down".to_owned()),
         _ => Ok(()),
     }
+}
+
+/// Names the unhealthy components among the selected ones. Their errors are omitted, because they may quote users'
+/// objects, and anonymous clients can read this.
+fn unhealthy(server: &ApiServer, is_selected: fn(&ComponentStatus) -> bool) -> Option<String> {
+    let mut components = server.components.list();
+    components.retain(|component| component.state.is_unhealthy() && is_selected(component));
+
+    let describe = |component: &ComponentStatus| format!("component {} is {}", component.name, component.state);
+    (!components.is_empty()).then(|| Vec::from_iter(components.iter().map(describe)).join(", "))
 }
 
 /// Runs all checks of an endpoint. `?verbose` lists them, and `?exclude=NAME` skips one.
@@ -64,6 +76,13 @@ pub(crate) async fn run_all(server: &ApiServer, endpoint: &str, options: &Option
             }
         }
     }
+    if endpoint == "/readyz"
+        && (failed || options.get("verbose").is_some())
+        && let Some(problems) = unhealthy(server, |component| !component.serving)
+    {
+        text.push_str(&format!("warn: {problems}\n"));
+    }
+
     let name = endpoint.trim_start_matches('/');
     if failed {
         ApiResponse::text(503, format!("{text}{name} check failed\n"))

@@ -227,6 +227,7 @@ impl Metrics {
         self.terminations.collect(&mut scrape);
         self.certificate_expiry.collect(&mut scrape);
         self.outages.collect(server, &mut scrape);
+        server.components.collect(&mut scrape);
         super::store_metrics::collect(&server.store, &mut scrape);
         scrape
             .gauge(

@@ -7,3 +7,4 @@ pub mod live_objects;
 pub mod metrics;
 pub mod resource_metrics;
 mod store_metrics;
+pub(crate) mod supervised;

@@ -4,23 +4,21 @@
 //! open and silent. One test covers all these causes: a linearizable read succeeds only if a leader with a quorum
 //! confirms it and this master has applied everything before it. See `docs/decisions/stale-masters.md`.
 
+pub(crate) mod monitor;
 mod plan;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use trierarch_api::ApiError;
-use trierarch_raft::{StoreError, Timer, View};
+use trierarch_raft::{StoreError, View};
 
-use self::plan::{GROUPS, Probes};
+use self::plan::GROUPS;
 use crate::apiserver::ApiServer;
-use crate::clock;
 use crate::storage::view::store_error;
 
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a request waits on a stale master, in case the master has just recovered.
 const REQUEST_TIMEOUT_WHILE_STALE: Duration = Duration::from_millis(500);
 
@@ -93,48 +91,5 @@ impl ApiServer {
                 plan::reason(&status)
             ))
         })
-    }
-}
-
-/// Keeps the server's staleness up to date until the server stops.
-pub(crate) async fn monitor(server: Arc<ApiServer>) {
-    tokio::select! {
-        () = probe(&server) => {}
-        () = end_watches(&server) => {}
-        () = server.stopping.cancelled() => {}
-    }
-}
-
-async fn probe(server: &ApiServer) {
-    let (timer, mut probes) = (Timer::default(), Probes::default());
-    loop {
-        timer.after(probes.next_delay()).await;
-        let began = clock::monotonic();
-        match server.store.linearizable_view(PROBE_TIMEOUT).await {
-            Ok(_) => probes = Probes::default(),
-            Err(StoreError::Closed) => return std::future::pending().await,
-            Err(_) => probes.record_failure(began.elapsed().min(PROBE_TIMEOUT)),
-        }
-        let reason = probes.is_stale().then(|| plan::reason(&server.store.status()));
-        server.staleness.set(reason);
-    }
-}
-
-/// Ends the watches, one group of connections at a time, whenever this master becomes stale.
-async fn end_watches(server: &ApiServer) {
-    let mut changes = server.staleness();
-    while changes.changed().await.is_ok() {
-        let pause = plan::pause_between_groups(server.connections.count());
-        for group in 0..GROUPS {
-            if !server.staleness.is_stale() {
-                break;
-            }
-            std::mem::replace(
-                &mut server.staleness.groups.lock()[group],
-                server.stopping.child_token(),
-            )
-            .cancel();
-            tokio::time::sleep(pause).await;
-        }
     }
 }

@@ -3,6 +3,7 @@
 mod binding;
 mod bounds;
 mod caller;
+mod components;
 mod extensions;
 mod faults;
 mod network;

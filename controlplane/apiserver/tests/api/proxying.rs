@@ -17,6 +17,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::client::IntoClientRequest as _;
 
+use crate::caller::Caller;
 use crate::support::Standalone;
 use crate::support::client::{Client, Connection, Who, whole};
 
@@ -30,6 +31,17 @@ async fn agent(mut request: Request<Incoming>) -> Result<Response<Full<Bytes>>, 
         let mut refusal = Response::new(Full::from("no such container"));
         *refusal.status_mut() = StatusCode::NOT_FOUND;
         return Ok(refusal);
+    }
+    if request.uri().path() == "/components/v1/node-status/crash" {
+        let code: u16 = if request.headers().contains_key("x-remote-experiment") {
+            202
+        } else {
+            403
+        };
+        return Ok(Response::builder()
+            .status(code)
+            .body(Full::default())
+            .expect("a response"));
     }
     if let Some(pod) = request.headers().get("proxy-authorization") {
         let mut refusal = Response::new(Full::from(format!("refused {}", pod.to_str().expect("text"))));
@@ -370,5 +382,21 @@ async fn only_the_address_of_a_pod_that_has_not_ended_is_proxied() {
     set_phase("Succeeded").await;
     assert!(response_of(&pod).await.contains("the pod has finished"));
     assert!(response_of(&service).await.contains("no endpoints available"));
+    server.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_the_route_for_experiments_crashes_a_component_of_a_node() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let server = Standalone::start(dir.path(), 0).await;
+    with_pod(&server).await;
+    let admin = Caller::admin(&server).with("x-remote-experiment", "true");
+    let direct = "/components/v1/nodes/n1/node-status/crash";
+    let proxied = "/api/v1/nodes/n1/proxy/components/v1/node-status/crash";
+    assert_eq!(admin.post(direct, Value::Null).await.0, 403);
+
+    server.handle.api().enable_experiments();
+    assert_eq!(admin.post(direct, Value::Null).await.0, 202);
+    assert_eq!(admin.post(proxied, Value::Null).await.0, 403);
     server.stop().await;
 }

@@ -36,6 +36,8 @@ fn the_default_policy_records_people_and_not_routine_work() {
         (&namesake, "GET /api/v1/namespaces/a/secrets/b", true),
         (&person, "audit /trierarch/v1/audit", true),
         (&person, "PUT /v2/shop/manifests/1", true),
+        (&person, "experiment /components/v1/scheduler/crash", true),
+        (&person, "GET /components/v1", false),
         (&person, "GET /raft/v1/status", false),
         (&person, "GET /api/v1/pods", false),
         (&person, "GET /readyz", false),

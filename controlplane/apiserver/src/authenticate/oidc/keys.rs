@@ -1,6 +1,6 @@
-//! Fetches the signing keys of a provider, and keeps them up to date (`Spec:` OpenID Connect Discovery 1.0, 4; RFC 7517).
+//! Fetches the signing keys of a provider (`Spec:` OpenID Connect Discovery 1.0, 4; RFC 7517).
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use jsonwebtoken::DecodingKey;
@@ -8,7 +8,6 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio_util::task::AbortOnDropHandle;
 
 use super::config::IssuerConfig;
 use crate::clock;
@@ -44,17 +43,12 @@ pub(super) struct Fetched {
 
 /// The keys of one provider.
 pub(crate) struct KeySet {
-    fetcher: Arc<Fetcher>,
-    task: OnceLock<AbortOnDropHandle<()>>,
-    waiting: Semaphore,
-}
-
-struct Fetcher {
     issuer: IssuerConfig,
     discovery_url: reqwest::Url,
     client: reqwest::Client,
     fetched: watch::Sender<Arc<Fetched>>,
     wanted: Notify,
+    waiting: Semaphore,
 }
 
 #[derive(Deserialize)]
@@ -80,88 +74,79 @@ impl KeySet {
         let client = http::client(&discovery_url, &issuer.certificate_authority, None)?
             .redirect(reqwest::redirect::Policy::default())
             .https_only(true);
-        let fetcher = Fetcher {
+        Ok(Self {
             issuer: issuer.clone(),
             discovery_url,
             client: client.build().map_err(|error| http::error_chain(&error))?,
             fetched: watch::Sender::default(),
             wanted: Notify::new(),
-        };
-        Ok(Self {
-            fetcher: Arc::new(fetcher),
-            task: OnceLock::new(),
             waiting: Semaphore::new(WAITING_MAX),
         })
     }
 
     /// Returns whether `issuer` has the same source of keys.
     pub(crate) fn serves(&self, issuer: &IssuerConfig) -> bool {
-        let own = &self.fetcher.issuer;
+        let own = &self.issuer;
         (&own.url, &own.discovery_url, &own.certificate_authority)
             == (&issuer.url, &issuer.discovery_url, &issuer.certificate_authority)
     }
 
-    /// Starts the task that fetches the keys, unless it is running. The task ends when the set is dropped.
-    pub(crate) fn start(&self) {
-        self.task
-            .get_or_init(|| AbortOnDropHandle::new(tokio::spawn(Arc::clone(&self.fetcher).run())));
-    }
-
     pub(super) fn current(&self) -> Arc<Fetched> {
-        Arc::clone(&self.fetcher.fetched.borrow())
+        Arc::clone(&self.fetched.borrow())
     }
 
     /// Waits for the end of a fetch that starts after this call. Waiting, instead of refusing the token during the pause,
     /// means that a token with a new key is valid on its first use.
     pub(super) async fn refresh(self: Arc<Self>) -> Result<(), Overloaded> {
         let _permit = self.waiting.try_acquire().map_err(|_full| Overloaded)?;
-        let (asked_at, mut fetched) = (clock::monotonic(), self.fetcher.fetched.subscribe());
-        self.start();
-        self.fetcher.wanted.notify_one();
+        let asked_at = clock::monotonic();
+        let mut fetched = self.fetched.subscribe();
+        self.wanted.notify_one();
         let finished = fetched.wait_for(|fetched| fetched.started_at >= Some(asked_at));
         // After a timeout, the token is checked against the keys that are known.
         drop(tokio::time::timeout(FETCH_TIMEOUT + PAUSE_MIN, finished).await);
         Ok(())
     }
-}
 
-impl Fetcher {
-    async fn run(self: Arc<Self>) {
+    /// Fetches the keys and publishes the result. Returns the URL of the keys if the fetch has succeeded.
+    pub(super) async fn update(&self, mut jwks_url: Option<String>) -> Option<String> {
         let issuer = self.issuer.url.as_str();
-        let mut jwks_url = None;
-        loop {
-            let started_at = Some(clock::monotonic());
-            let outcome = tokio::time::timeout(FETCH_TIMEOUT, Box::pin(self.fetch(&mut jwks_url))).await;
-            let previous = Arc::clone(&self.fetched.borrow());
-            let (keys, error) = match outcome.unwrap_or_else(|_elapsed| Err("the request timed out".to_owned())) {
-                Ok(keys) => (keys, None),
-                Err(why) => (previous.keys.clone(), Some(why)),
-            };
-            let ids = |keys: &[PublicKey]| keys.iter().map(|key| key.id.clone()).collect::<Vec<_>>();
-            match &error {
-                Some(why) if error != previous.error => {
-                    tracing::warn!(issuer, error = why, "Could not fetch the keys of an identity provider");
-                }
-                None if previous.error.is_some() || ids(&keys) != ids(&previous.keys) => {
-                    tracing::info!(issuer, keys = keys.len(), "Fetched the keys of an identity provider");
-                }
-                _ => {}
+        let started_at = Some(clock::monotonic());
+        let outcome = tokio::time::timeout(FETCH_TIMEOUT, Box::pin(self.fetch(&mut jwks_url))).await;
+        let previous = Arc::clone(&self.fetched.borrow());
+        let (keys, error) = match outcome.unwrap_or_else(|_elapsed| Err("the request timed out".to_owned())) {
+            Ok(keys) => (keys, None),
+            Err(why) => (previous.keys.clone(), Some(why)),
+        };
+
+        let ids = |keys: &[PublicKey]| keys.iter().map(|key| key.id.clone()).collect::<Vec<_>>();
+        match &error {
+            Some(why) if error != previous.error => {
+                tracing::warn!(issuer, error = why, "Could not fetch the keys of an identity provider");
             }
-            let interval = if error.is_some() {
-                RETRY_INTERVAL
-            } else {
-                REFRESH_INTERVAL
-            };
-            self.fetched.send_replace(Arc::new(Fetched {
-                keys,
-                error,
-                started_at,
-            }));
-            tokio::time::sleep(PAUSE_MIN).await;
-            if tokio::time::timeout(interval, self.wanted.notified()).await.is_err() {
-                jwks_url = None;
+            None if previous.error.is_some() || ids(&keys) != ids(&previous.keys) => {
+                tracing::info!(issuer, keys = keys.len(), "Fetched the keys of an identity provider");
             }
+            _ => {}
         }
+
+        self.fetched.send_replace(Arc::new(Fetched {
+            keys,
+            error,
+            started_at,
+        }));
+        jwks_url
+    }
+
+    /// Waits until the next fetch is due. Returns whether a token has asked for it.
+    pub(super) async fn next_fetch(&self) -> bool {
+        let interval = if self.current().error.is_some() {
+            RETRY_INTERVAL
+        } else {
+            REFRESH_INTERVAL
+        };
+        tokio::time::sleep(PAUSE_MIN).await;
+        tokio::time::timeout(interval, self.wanted.notified()).await.is_ok()
     }
 
     /// Fetches the keys. Discovery is skipped if `jwks_url` is known, and a failure clears it.

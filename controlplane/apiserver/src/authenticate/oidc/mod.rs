@@ -3,6 +3,7 @@
 
 mod claims;
 pub(crate) mod config;
+pub(crate) mod fetcher;
 pub(crate) mod jwt;
 pub(crate) mod keys;
 #[cfg(test)]

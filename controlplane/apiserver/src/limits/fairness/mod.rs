@@ -11,6 +11,7 @@ mod counts;
 pub(crate) mod debug;
 mod dispatcher;
 mod estimate;
+pub(crate) mod follower;
 mod memory;
 mod metrics;
 mod queues;
@@ -20,27 +21,19 @@ pub(crate) mod seats;
 
 use std::hash::{BuildHasher as _, RandomState};
 use std::sync::Arc;
-use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use parking_lot::Mutex;
 use serde_json::Value;
-use trierarch_api::Snapshot as _;
-use trierarch_api::kinds::flow_control::{FLOW_SCHEMAS, GROUP, PRIORITY_LEVELS};
-use trierarch_raft::WatchError;
 
 use self::config::{Config, Schema};
 use self::dispatcher::Dispatcher;
 use self::memory::Memory;
 use self::seats::Waiting;
-use crate::apiserver::ApiServer;
 use crate::authenticate::identity::{MASTERS, User};
 use crate::limits::cpu::Account;
 use crate::limits::tenant::Tenant;
 use crate::message::request_info::RequestInfo;
-
-/// The delay before the configuration is read again after the store has lost the watch's history.
-const RELIST_DELAY: Duration = Duration::from_millis(100);
 
 /// The configuration and the queues of one master.
 pub(crate) struct Fairness {
@@ -94,32 +87,4 @@ impl Fairness {
             tenant: account.map(|account| account.tenant),
         }
     }
-}
-
-/// Compiles the configuration whenever a FlowSchema or a priority level changes, until the server stops.
-pub(crate) async fn follow_store(server: Arc<ApiServer>) {
-    let configure = || {
-        let snapshot = server.snapshot();
-        let [schemas, levels] = [FLOW_SCHEMAS, PRIORITY_LEVELS].map(|resource| {
-            let objects = snapshot.list(&resource, None);
-            objects
-                .iter()
-                .map(|object| Arc::unwrap_or_clone(object.value_without_caching()))
-                .collect()
-        });
-        server.fairness.configure(schemas, levels);
-        snapshot.revision()
-    };
-    let prefix = format!("{GROUP}/");
-    let follow = async {
-        loop {
-            let changed = async { server.store.watch(prefix.as_bytes(), configure()).await?.next().await };
-            match changed.await {
-                Ok(_) => {}
-                Err(WatchError::Compacted { .. }) => tokio::time::sleep(RELIST_DELAY).await,
-                Err(WatchError::Closed) => return,
-            }
-        }
-    };
-    server.stopping.run_until_cancelled(follow).await;
 }

@@ -18,6 +18,7 @@ use futures::StreamExt as _;
 use http_body_util::BodyStream;
 use hyper::body::Body as _;
 use hyper::http::request::Parts;
+use tracing::Instrument as _;
 use trierarch_api::ApiError;
 
 use super::table::ConnectionSlot;
@@ -75,7 +76,7 @@ impl ExtraRoutes {
         let service = Rc::clone(&self.0);
         // The handler runs in its own task so that it survives a client disconnect: a membership change must not stop
         // halfway.
-        let task_result = actix_rt::spawn(async move { service.call(request).await }).await;
+        let task_result = actix_rt::spawn(async move { service.call(request).await }.in_current_span()).await;
         let response = match task_result {
             Ok(Ok(response)) => response.into_parts().1,
             Ok(Err(error)) => error.error_response(),

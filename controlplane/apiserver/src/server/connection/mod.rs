@@ -26,11 +26,8 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::sync::CancellationToken;
-use trierarch_api::Snapshot as _;
-use trierarch_api::node_network::NodeNetwork;
-use trierarch_api::{GroupResource, ObjectKey, users};
-use trierarch_primitives::ip::Family;
-use trierarch_raft::Timer;
+use tracing::Instrument as _;
+use trierarch_api::users;
 
 mod activity;
 mod extra;
@@ -38,6 +35,7 @@ pub(crate) mod handover;
 mod outgoing;
 mod respond;
 mod socket;
+mod span;
 pub(crate) mod table;
 pub(crate) mod unread;
 
@@ -48,7 +46,6 @@ use self::table::ConnectionSlot;
 use crate::apiserver::ApiServer;
 use crate::authenticate::Peer;
 use crate::authenticate::revocation::UserCertificate;
-use crate::handlers::watch;
 use crate::limits::fairness::scope::{self, Classified};
 use crate::limits::request_body::{self, PendingBody};
 use crate::message::call::{self, ApiResponse};
@@ -60,10 +57,6 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a client may keep sending after a response that did not wait for the whole request. Closing at once could
 /// make the client lose the response.
 const LINGER: Duration = Duration::from_secs(2);
-/// The longest interval between checks for stalled responses.
-const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Cached parsed JSON is evicted after it has been unused for one to two of these intervals.
-const CACHE_SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 /// The maximum size of a request head; a larger one gets 431. hyper accepts URIs of up to 64 KiB and responds with 414
 /// to longer ones.
 const HEAD_BYTES_MAX: usize = 128 * 1024;
@@ -128,48 +121,6 @@ impl Worker {
             extra,
             http1,
         }))
-    }
-}
-
-/// Periodically aborts stalled responses, closes the connections of revoked users and evicts unused caches, until the
-/// server stops.
-pub(crate) async fn run_housekeeping(api: Arc<ApiServer>) {
-    let (timeout, timer, mut last_sweep) = (api.settings.watcher_patience, Timer::default(), clock::monotonic());
-    while api
-        .stopping
-        .run_until_cancelled(timer.after(STALL_CHECK_INTERVAL.min(timeout / 4)))
-        .await
-        .is_some()
-    {
-        api.revocations.announce_new(&api);
-        api.paged_views.evict_unused(clock::monotonic());
-        register_nodes(&api);
-        let others_wait = api.store.lets_slow_watchers_wait();
-        api.unread_responses.abort_stalled(if others_wait {
-            timeout.min(watch::TIMEOUT_WHEN_OTHERS_WAIT)
-        } else {
-            timeout
-        });
-        if clock::monotonic().duration_since(last_sweep) >= CACHE_SWEEP_INTERVAL {
-            last_sweep = clock::monotonic();
-            trierarch_api::object::evict_unused_values();
-            api.initial_events.clear();
-            api.evict_deleted_kinds();
-        }
-    }
-}
-
-/// Tells the connection table how many nodes there are, and which IPv6 addresses they have.
-fn register_nodes(api: &ApiServer) {
-    const NODES: GroupResource = GroupResource::new("", "nodes");
-    let view = api.store.view();
-    api.connections
-        .set_node_count(view.count(&ObjectKey::prefix(&NODES, None)));
-    if matches!(api.network(&view), Ok(Some(network)) if network.has(Family::V6)) {
-        let nodes = api.snapshot_of(view).list(&NODES, None).into_iter();
-        // A node reports its own addresses, so only one of them counts.
-        let addresses = nodes.filter_map(|node| NodeNetwork::of(&node).addresses.iter().copied().find(IpAddr::is_ipv6));
-        api.connections.set_node_addresses(addresses.collect());
     }
 }
 
@@ -329,9 +280,7 @@ impl Connection {
     async fn serve_http1(self: Rc<Self>, stream: TlsStream<TcpStream>) {
         let this = Rc::clone(&self);
         // The future is boxed because hyper reserves space for it for the lifetime of the connection.
-        let service = service_fn(move |request| -> ResponseFuture {
-            Rc::clone(&this).handle_request(request).map(Ok).boxed_local()
-        });
+        let service = service_fn(move |request| Rc::clone(&this).begin_request(request));
         let mut http_connection = self
             .worker
             .http1
@@ -352,9 +301,7 @@ impl Connection {
 
     async fn serve_http2(self: Rc<Self>, stream: TlsStream<TcpStream>, streams_max: u32) {
         let this = Rc::clone(&self);
-        let service = service_fn(move |request| -> ResponseFuture {
-            Rc::clone(&this).handle_request(request).map(Ok).boxed_local()
-        });
+        let service = service_fn(move |request| Rc::clone(&this).begin_request(request));
         let mut builder = http2::Builder::new(StreamExecutor(self.slot.close.clone()));
         builder
             .timer(TokioTimer::new())
@@ -410,6 +357,11 @@ impl Connection {
         self.worker.api.staleness.is_stale()
             && self.opened_at.elapsed() >= RECONNECT_INTERVAL_MIN
             && self.peer.user.as_ref().is_none_or(|user| user.node_name().is_none())
+    }
+
+    fn begin_request(self: Rc<Self>, request: Request<Incoming>) -> ResponseFuture {
+        let span = span::of_request(request.method().as_str(), request.uri().path());
+        self.handle_request(request).instrument(span).map(Ok).boxed_local()
     }
 
     async fn handle_request(self: Rc<Self>, mut request: Request<Incoming>) -> Response<Outgoing> {

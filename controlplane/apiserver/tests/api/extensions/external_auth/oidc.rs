@@ -295,3 +295,19 @@ async fn a_changed_file_is_applied_and_an_unusable_one_is_not() {
     assert_eq!(cluster.send(Who::Admin, &[], "/livez", &Value::Null).await.0, 200);
     cluster.server.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn keys_outlive_a_crash_of_the_fetcher() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let key = Key::new("a");
+    let provider = Provider::start(Some(&key)).await;
+    let options = configure(dir.path(), &[provider.entry("one:")], &Value::Null);
+    let cluster = Cluster::start(&dir, &options).await;
+    let token = key.sign(&provider.claims(&json!({})));
+    assert!(cluster.who_is(&token).await.is_ok());
+
+    *provider.key.lock() = None;
+    crate::components::crash(&cluster.server, "oidc-keys", 2).await;
+    assert!(cluster.who_is(&token).await.is_ok());
+    cluster.server.stop().await;
+}
