@@ -30,6 +30,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "encryption",
             "rotate",
             "health",
+            "components",
             "support",
         ],
     ),

@@ -177,6 +177,8 @@ enum CliCommand {
     Leave(commands::machine::leave::Args),
     /// Check this machine and its cluster, and suggest a fix for each failed check
     Health(commands::cluster::health::Args),
+    /// List the supervised components of masters and nodes, or crash one as an experiment
+    Components(commands::components::Args),
     /// Create a support bundle of logs, state and metrics, without secrets
     Support(commands::cluster::support::Args),
     /// Give people kubeconfigs that expire, list them and revoke them
@@ -416,6 +418,7 @@ fn run(command: CliCommand) -> anyhow::Result<()> {
         CliCommand::Raft(args) => commands::raft::run(&args),
         CliCommand::Network(args) => commands::network::run(&args),
         CliCommand::Rotate(args) => commands::cluster::rotate::run(&args),
+        CliCommand::Components(args) => commands::components::run(&args),
         CliCommand::Audit(args) => commands::audit::run(&args),
         CliCommand::Server(args) => commands::machine::server::run(args).map_err(data_dir::advise_on_disk_failure),
         CliCommand::Agent(args) => commands::machine::agent::run(args),

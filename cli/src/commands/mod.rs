@@ -3,6 +3,7 @@
 pub mod audit;
 pub mod cluster;
 pub mod cluster_object;
+pub mod components;
 pub mod container;
 pub mod dev;
 pub mod envtest;

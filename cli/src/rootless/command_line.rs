@@ -37,9 +37,8 @@ fn usage(command: &str) -> Option<Usage> {
         "up" | "run" | "ps" | "logs" | "exec" | "attach" | "start" | "restart" | "kill" | "wait" | "rm" | "inspect"
         | "stats" | "cp" | "volume" => Usage::Owner(Scope::Network),
         "down" | "stop" => Usage::Teardown,
-        "raft" | "health" | "support" | "rotate" | "encryption" | "audit" | "user" | "node" | "network" => {
-            Usage::Operator
-        }
+        "raft" | "health" | "components" | "support" | "rotate" | "encryption" | "audit" | "user" | "node"
+        | "network" => Usage::Operator,
         "kubeconfig" | "why" | "ui" => Usage::Client,
         _ => return None,
     })

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a panic is the intended way for a test to fail")]
 
 mod auditing;
+mod components;
 mod envtest;
 mod experiments;
 mod operations;

@@ -167,6 +167,7 @@ pub enum Cause {
     PodLacksFamily,
     RangesOfOtherFamily,
     NodesDisconnected,
+    ComponentFailing,
 }
 
 impl ObjectRef {
@@ -184,7 +185,7 @@ impl Cause {
     /// Returns the key by which reports are sorted.
     pub(crate) fn rank(self) -> (Self, Self) {
         match self {
-            Self::MasterNotServing => (Self::MasterDown, self),
+            Self::MasterNotServing | Self::ComponentFailing => (Self::MasterDown, self),
             Self::NodeStale
             | Self::NodeNetworkUnavailable
             | Self::NodeDegraded

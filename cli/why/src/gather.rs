@@ -208,6 +208,9 @@ fn fetch(client: &Client, query: Query, is_stale: bool) -> BoxFuture<'_, (Query,
             Query::Readiness(master) => readiness::probe(client, master)
                 .await
                 .map(|reason| Ok(Response::Json(reason.into()))),
+            Query::Components(master) => readiness::components(client, master)
+                .await
+                .map(|body| query.decode(&body)),
             _ => client
                 .request(request(&query, is_stale))
                 .await

@@ -8,6 +8,8 @@
 
 mod checks;
 mod clock;
+#[doc(hidden)]
+pub mod components;
 mod diagnose;
 mod finding;
 mod fixes;

@@ -41,6 +41,15 @@ pub(crate) async fn probe(client: &Client, master: SocketAddr) -> Result<Option<
     Ok(is_unready.then(|| unready_reason(&String::from_utf8_lossy(&response.body))))
 }
 
+/// Returns the body of a master's list of components.
+pub(crate) async fn components(client: &Client, master: SocketAddr) -> Result<bytes::Bytes, Error> {
+    let request = Request {
+        timeout: Some(TIMEOUT),
+        ..Request::get(trierarch_supervision::PATH)
+    };
+    Ok(client_of(client, master)?.request(request).await?.body)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -12,6 +12,7 @@ use serde_json::Value;
 use trierarch_client::{Client, Request};
 
 use crate::cluster::masters::ClusterMasters;
+use crate::commands::components::machines;
 use crate::machine::{Instance, Role, service};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -110,6 +111,8 @@ async fn cluster_entries(data_dir: &Path) -> Vec<Entry> {
     let Ok(cluster) = ClusterMasters::find(data_dir).await else {
         return entries;
     };
+    entries.push(("components.json".to_owned(), Box::pin(components(&cluster)).await));
+
     let mut reachable_client = None;
     for master in &cluster.masters {
         let (Ok(status), Ok(client)) = (cluster.status(master).await, cluster.client(master, TIMEOUT)) else {
@@ -139,6 +142,12 @@ async fn cluster_entries(data_dir: &Path) -> Vec<Entry> {
         ));
     }
     entries
+}
+
+/// Returns what `trierarch components -o json` shows.
+async fn components(cluster: &ClusterMasters) -> anyhow::Result<Vec<u8>> {
+    let found = machines::find(cluster, &[]).await?;
+    Ok(serde_json::to_vec_pretty(&machines::reports(&found.machines).await)?)
 }
 
 /// Returns what `kubectl get -A -o wide` shows. This excludes environment variables and annotations, which often

@@ -1,9 +1,11 @@
-//! A lost quorum, and masters that are down, cannot serve or refuse writes.
+//! A lost quorum, and masters that are down, cannot serve, refuse writes or have an unhealthy component.
 
 use std::net::SocketAddr;
 
+use serde::Deserialize as _;
 use serde_json::Value;
 use trierarch_api::json::{items, str_field};
+use trierarch_supervision::{ComponentList, ComponentStatus};
 
 use super::node::restart_over_ssh;
 use crate::finding::{Cause, Finding, Fix, ObjectRef, Scope};
@@ -32,6 +34,7 @@ pub(crate) fn check(view: &View<'_>) -> Vec<Finding> {
                 findings.extend(bypassed(view));
             }
             findings.extend(read_only(view, status));
+            findings.extend(members(status).filter_map(|(member, address)| components(view, member, address)));
             findings
         }
     }
@@ -118,6 +121,29 @@ fn unhealthy_members(view: &View<'_>, status: &Value) -> Vec<Finding> {
         Some(finding.fixed_by(bring_back(view, status, &address)))
     };
     voters().filter_map(check).collect()
+}
+
+fn components(view: &View<'_>, member: &Value, address: SocketAddr) -> Option<Finding> {
+    let master = format!("master {} at {}", member["id"], address.ip());
+    let list = view.document(Query::Components(address), &master).found()?;
+    let mut unhealthy = ComponentList::deserialize(list).ok()?.components;
+    unhealthy.retain(|component| component.state.is_unhealthy());
+    if unhealthy.is_empty() {
+        return None;
+    }
+
+    let names = Vec::from_iter(unhealthy.iter().map(|component| component.name.as_str()));
+    let summary = format!("{master} has unhealthy components: {}", names.join(", "));
+    let fix = Fix::new(
+        "List the components, and read the master's log.",
+        view.local_command("components", &[]),
+    );
+    let finding = Finding::new(Cause::ComponentFailing, masters(), summary);
+    Some(
+        finding
+            .because_all(unhealthy.iter().filter_map(ComponentStatus::problem))
+            .fixed_by(fix),
+    )
 }
 
 /// Reports the kubeconfig's master if it cannot serve. A removed master is not among the members.

@@ -65,6 +65,8 @@ pub(crate) enum Query {
     Sockets(String),
     /// The reason why the master at an address cannot serve, or null if it can.
     Readiness(SocketAddr),
+    /// The supervised components of the master at an address.
+    Components(SocketAddr),
     /// A node's probes of other nodes. A master may never reach a node behind NAT, so a failure is not a failed read.
     PodPaths(String),
 }
@@ -92,7 +94,10 @@ impl Snapshot {
     pub fn has_failed_reads(&self) -> bool {
         let has_failed = |(query, response): (&Query, &Result<Response, Failure>)| {
             matches!(response, Err(Failure::Other(_)))
-                && !matches!(query, Query::Readiness(_) | Query::History(_) | Query::PodPaths(_))
+                && !matches!(
+                    query,
+                    Query::Readiness(_) | Query::Components(_) | Query::History(_) | Query::PodPaths(_)
+                )
         };
         self.is_stale || self.responses.iter().any(has_failed)
     }
@@ -104,6 +109,7 @@ impl Query {
             Self::List(kind, namespace) => kinds::path(kind, namespace),
             Self::History(path) | Self::PodPaths(path) => path.clone(),
             Self::Readiness(master) => format!("https://{master}/readyz"),
+            Self::Components(master) => format!("https://{master}{}", trierarch_supervision::PATH),
             Self::Contents(path) | Self::Text(path) | Self::Metadata(path) | Self::Json(path) | Self::Sockets(path) => {
                 path.clone()
             }
@@ -118,7 +124,7 @@ impl Query {
             Self::History(_) => history::parse(body).map(Response::History),
             Self::Text(_) | Self::Readiness(_) => Ok(Response::Json(String::from_utf8_lossy(body).into())),
             Self::Metadata(_) => json().map(without_annotations).map(Response::Json),
-            Self::Json(_) | Self::Sockets(_) | Self::PodPaths(_) => json().map(Response::Json),
+            Self::Json(_) | Self::Sockets(_) | Self::PodPaths(_) | Self::Components(_) => json().map(Response::Json),
         };
         response.map_err(|_may_quote_a_secret| Failure::Other("the response has an unknown format".to_owned()))
     }

@@ -188,3 +188,32 @@ fn a_pair_of_running_nodes_that_cannot_reach_each_other_is_named() {
         .put("Node/n2", condition("Ready", "Unknown", "", ""));
     assert_eq!(causes(&cluster, "-A"), [Cause::NodeLost]);
 }
+
+#[test]
+fn an_unhealthy_component_of_a_master_is_named() {
+    let mut cluster = Cluster::new();
+    let member = json!({"id": 1, "role": "Voter", "api_address": "10.1.0.1:6443"});
+    let list = |state: &str| json!({"components": [{"name": "scheduler", "state": state}]});
+    cluster.document("/raft", json!({"members": [member]}));
+    cluster.document("/components", list("Restarting")).finds_nothing("-A");
+
+    cluster.document("/components", list("Stalled"));
+    cluster.finds(
+        "-A",
+        Cause::ComponentFailing,
+        &[
+            "master 1",
+            "scheduler has stopped making progress",
+            "trierarch components",
+        ],
+    );
+}
+
+#[test]
+fn an_unhealthy_component_of_a_node_is_named() {
+    let problem = trierarch_api::node_problems::Problem::ComponentsFailing;
+    let message = "component dns keeps failing";
+    let mut cluster = Cluster::new();
+    cluster.put("Node/n1", ready_with(problem.condition(), problem.reason(), message));
+    cluster.finds("-A", Cause::NodeDegraded, &[message]);
+}

@@ -10,6 +10,7 @@ use serde_json::Value;
 use trierarch_api::node_problems;
 use trierarch_client::Error;
 use trierarch_raft::Status;
+use trierarch_supervision::ComponentStatus;
 
 use super::advice;
 
@@ -137,6 +138,23 @@ pub fn encryption(status: &Value) -> Option<Outcome> {
         status["problems"][0].as_str()?,
         "repair this master's KMS plugin; trierarch encryption status shows all masters",
     ))
+}
+
+/// Names the unhealthy components of a master. A master of an older release has no list.
+pub fn components(master: &str, list: Result<&[ComponentStatus], &Error>) -> Option<Outcome> {
+    match list {
+        Ok(list) => {
+            let problems = Vec::from_iter(list.iter().filter_map(ComponentStatus::problem));
+            let fix = format!("run trierarch components {master}, and read that master's log");
+            (!problems.is_empty()).then(|| Outcome::failure(problems.join("; "), fix))
+        }
+        Err(error) if error.is_not_found() => None,
+        Err(error) => Some(Outcome::with_severity(
+            false,
+            format!("not checked: {error}"),
+            advice::for_request(error),
+        )),
+    }
 }
 
 /// Returns a warning if another machine's clock is off. Its reading may be up to `age_seconds` old.
@@ -270,6 +288,7 @@ pub fn node(node: &Value, lease: &Value, now: Timestamp) -> Vec<Outcome> {
                 "the node gets no new pods until this ends: run trierarch health there, and read its agent's log",
             ),
             (node_problems::DEGRADED, "True") => (false, "run trierarch health on that node, and read its agent's log"),
+            (node_problems::COMPONENTS_FAILING, "True") => (true, "run trierarch components, and read the agent's log"),
             (kind, "True") if kind.ends_with("Pressure") => (true, "free resources on that node, or add a node"),
             _ => return None,
         };
@@ -299,6 +318,22 @@ mod tests {
 
     fn first_line(outcome: Outcome) -> String {
         outcome.for_subject("x").to_string().lines().next().unwrap().to_owned()
+    }
+
+    #[test]
+    fn unhealthy_components_are_named() {
+        let list = json!([{"name": "a", "state": "Restarting"}, {"name": "b", "state": "Failing"}]);
+        let list: Vec<ComponentStatus> = serde_json::from_value(list).unwrap();
+        let expected = "FAILED   x: component b keeps failing";
+        assert_eq!(components("m1", Ok(&list[..1])), None);
+        assert_eq!(first_line(components("m1", Ok(&list[..])).unwrap()), expected);
+
+        let failing = json!({"type": "ComponentsFailing", "status": "True", "message": list[1].problem()});
+        let object = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}, failing]}});
+        assert_eq!(
+            first_line(node(&object, &Value::Null, Timestamp::UNIX_EPOCH).remove(0)),
+            expected
+        );
     }
 
     #[test]

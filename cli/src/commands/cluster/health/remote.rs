@@ -9,7 +9,7 @@ use jiff::Timestamp;
 use serde_json::Value;
 use trierarch_api::users;
 use trierarch_client::{Client, Config, Error, Request};
-use trierarch_why::live_masters;
+use trierarch_why::{components, live_masters};
 
 use super::checks::{self, Check, Outcome, Readiness};
 use super::{advice, backups, peers, pod_paths};
@@ -28,8 +28,10 @@ pub(super) async fn cluster(cluster: &ClusterMasters, own: Option<Master>) -> Ve
         let client = cluster.client(master, LIST_TIMEOUT)?;
         let quick_client = cluster.quick_client(master)?;
         let encryption = quick_client.get::<Value>("/raft/v1/encryption?problems");
-        let (status, readiness, encryption) = tokio::join!(cluster.status(master), readiness(&client), encryption);
-        Ok::<_, Error>((status?, readiness?, client, encryption.unwrap_or_default()))
+        let components = Box::pin(components::list(&quick_client, None));
+        let (status, readiness, encryption, components) =
+            tokio::join!(cluster.status(master), readiness(&client), encryption, components);
+        Ok::<_, Error>((status?, readiness?, client, encryption.unwrap_or_default(), components))
     };
     let probes = join_all(masters.iter().map(|master| probe(master))).await;
     let serving = probes
@@ -40,19 +42,21 @@ pub(super) async fn cluster(cluster: &ClusterMasters, own: Option<Master>) -> Ve
     for (master, probe) in masters.iter().zip(&probes) {
         let subject = format!("master {} at {}", master.name, master.address);
         match probe {
-            Ok((status, readiness, _, encryption)) => {
+            Ok((status, readiness, _, encryption, components)) => {
                 checks.push(checks::master(status, readiness, serving.is_some()).for_subject(&subject));
                 checks.extend(checks::log_syncs(status).map(|slow| slow.for_subject(format!("disk of {subject}"))));
                 checks.extend(clock(readiness, &subject));
                 let encryption = checks::encryption(encryption);
                 checks.extend(encryption.map(|failure| failure.for_subject(format!("encryption on {subject}"))));
+                let components = checks::components(&master.name, components.as_deref());
+                checks.extend(components.map(|outcome| outcome.for_subject(format!("components of {subject}"))));
             }
             Err(error) => checks.push(checks::silent_master(&master.name, error).for_subject(subject)),
         }
     }
     checks.push(checks::redundancy(cluster.masters.len()).for_subject("number of masters"));
     match serving {
-        Some((_, _, client, _)) => {
+        Some((_, _, client, ..)) => {
             checks.extend(nodes(client).await.unwrap_or_else(|error| failed("nodes", &error)));
             let backups = Box::pin(backups::check(client)).await;
             checks.extend(backups.unwrap_or_else(|error| failed("backup schedules", &error)));
