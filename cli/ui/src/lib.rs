@@ -20,6 +20,7 @@ mod follower;
 mod forwards;
 mod lab;
 mod live;
+mod machine;
 mod model;
 mod server;
 mod streams;

@@ -17,6 +17,7 @@ const PAGES = [
   ["/changes?namespace=looks", ".change"],
   ["/images", "td"],
   ["/backups", "#card-Claims"],
+  ["/components", "[value=ask-crash]"],
   ["/resources?filter=apps", "td"],
   ["/resources/pods?namespace=looks", "td"],
   [pod, ".graph"],

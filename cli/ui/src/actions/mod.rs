@@ -1,6 +1,7 @@
 //! Changes to the cluster. The server keeps no state between the steps of an action: each step responds with a dialog
 //! whose form has everything that the next step needs.
 
+mod crash;
 mod create;
 mod drain;
 mod edit;
@@ -47,6 +48,8 @@ async fn perform(context: &Context, form: &Form) -> anyhow::Result<Outcome> {
         Action::AskCreate => return Ok(create::open(form, &context.namespace)),
         Action::ReviewCreate => return create::review(client, &discovery, form).await,
         Action::Create => return create::submit(client, discovery, form).await,
+        Action::AskCrash => return Ok(crash::ask(form)),
+        Action::Crash => return crash::submit(client, form).await,
         Action::AskRestart | Action::Restart => Operation::Restart,
         Action::AskCordon | Action::Cordon => Operation::Cordon,
         Action::AskUncordon | Action::Uncordon => Operation::Uncordon,

@@ -42,6 +42,8 @@ pub enum Action {
     AskCreate,
     ReviewCreate,
     Create,
+    AskCrash,
+    Crash,
 }
 
 #[derive(Deserialize)]
@@ -74,6 +76,12 @@ pub struct Form {
     /// The workloads to restart after an undo, one on each line.
     #[serde(default)]
     pub restart: String,
+    /// The master or node whose component is crashed.
+    #[serde(default)]
+    pub machine: String,
+    /// Whether the crash ends the process.
+    #[serde(default)]
+    pub vital: bool,
     pub yaml: Option<String>,
 }
 

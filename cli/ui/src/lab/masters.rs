@@ -50,6 +50,17 @@ pub async fn masters(client: &Client) -> Result<Vec<Master>, Error> {
     Ok(masters)
 }
 
+/// Returns a client that talks only to the master with this name, among those that [`masters`] has found.
+pub fn client_of(client: &Client, name: &str, timeout: Duration) -> anyhow::Result<Client> {
+    let mut members = directory::members(client);
+    members.retain(|member| directory::name(client, member.id) == name);
+    match &members[..] {
+        [member] => Ok(client_for(client, member, timeout)?),
+        [] => anyhow::bail!("the cluster has no master {name:?}"),
+        _ => anyhow::bail!("several masters have the name {name:?}"),
+    }
+}
+
 fn describe(client: &Client, member: &Member, status: Option<&Status>, committed: u64) -> Master {
     let role = match status.map(|status| status.role.as_str()) {
         Some("leader") => "Leader",

@@ -68,6 +68,7 @@ async fn read(context: &Context, source: &Source, samples: &mut Vec<Sample>) -> 
         Source::Discovery => Content::Discovery(Discovery::fetch(&Session::with_client(client.clone())).await?),
         Source::Diagnosis(scope) => Content::Diagnosis(diagnosis::run(context.clone(), scope.clone()).await?),
         Source::Masters => Content::Masters(masters(client).await?),
+        Source::Components(name) => Content::Components(crate::machine::components(client, name).await?),
         Source::Images => Content::Images(images(client).await?),
         Source::History(id, _) => Content::History(trierarch_history::fetch(client, &id.history_target()).await?),
         Source::Changes(namespace, minutes) => Content::Changes(changes(client, namespace, *minutes).await?),

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use trierarch_api::Reason;
 use trierarch_history::{Changes, History, Target};
 use trierarch_kubectl::{Discovery, Resource};
+use trierarch_supervision::ComponentStatus;
 use trierarch_why::{Report, Scope};
 
 use super::collection::{Collection, Shape};
@@ -59,7 +60,10 @@ impl Data {
             )
         };
         // These sources state that the cluster is healthy, which must not be shown once it is no longer known.
-        let must_be_current = matches!(source, Source::Connection | Source::Masters | Source::Diagnosis(_));
+        let must_be_current = matches!(
+            source,
+            Source::Connection | Source::Masters | Source::Components(_) | Source::Diagnosis(_)
+        );
         match result {
             Err(failure) if entry.content.is_ok() && !must_be_current && !is_refusal(&failure) => {
                 entry.refresh_failure = Some(failure);
@@ -167,7 +171,15 @@ impl Data {
 
     /// Returns whether the server would authorize a request with these resource attributes.
     pub fn is_allowed(&self, attributes: &Value) -> Loaded<bool> {
-        let spec = json!({"resourceAttributes": attributes});
+        self.review_access(&json!({"resourceAttributes": attributes}))
+    }
+
+    /// Returns whether the server would authorize an experiment at this non-resource path.
+    pub fn may_experiment(&self, path: &str) -> bool {
+        self.review_access(&json!({"nonResourceAttributes": {"verb": "experiment", "path": path}})) == Ok(true)
+    }
+
+    fn review_access(&self, spec: &Value) -> Loaded<bool> {
         let body = json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SelfSubjectAccessReview", "spec": spec});
         Ok(self.review("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", body)?["status"]["allowed"] == true)
     }
@@ -190,6 +202,10 @@ impl Data {
 
     pub fn masters(&self) -> Loaded<&[Master]> {
         read!(self, Source::Masters, Masters)
+    }
+
+    pub fn components(&self, machine: &str) -> Loaded<&[ComponentStatus]> {
+        read!(self, Source::Components(machine.to_owned()), Components)
     }
 
     pub fn images(&self) -> Loaded<&[String]> {

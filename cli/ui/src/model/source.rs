@@ -6,6 +6,7 @@ use serde_json::Value;
 use trierarch_api::Reason;
 use trierarch_history::{Changes, History, Target};
 use trierarch_kubectl::{Discovery, Resource, escape};
+use trierarch_supervision::ComponentStatus;
 use trierarch_why::{Report, Scope};
 
 use super::collection::{Collection, Shape};
@@ -28,6 +29,8 @@ pub enum Source {
     Discovery,
     Diagnosis(Scope),
     Masters,
+    /// The supervised components of `master/NAME` or `node/NAME`.
+    Components(String),
     /// The names of the images in the cluster's registry.
     Images,
     /// The history of an object. The second field is the object's fingerprint, so that each change reads it again.
@@ -45,6 +48,7 @@ pub enum Content {
     Discovery(Discovery),
     Diagnosis(Report),
     Masters(Vec<Master>),
+    Components(Vec<ComponentStatus>),
     Images(Vec<String>),
     History(History),
     Deleted(Vec<Target>),

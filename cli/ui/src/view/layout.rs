@@ -19,6 +19,7 @@ pub const NAVIGATION: [(&str, &[Link]); 3] = [
             ("/changes", "Changes", Icon::Clock),
             ("/images", "Images", Icon::Image),
             ("/backups", "Backups", Icon::Volume),
+            ("/components", "Components", Icon::List),
         ],
     ),
     (

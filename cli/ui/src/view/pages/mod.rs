@@ -2,6 +2,7 @@
 
 mod backups;
 mod changes;
+mod components;
 mod entries;
 mod events;
 mod images;
@@ -49,6 +50,7 @@ fn route(input: &Input<'_>) -> Loaded<Page> {
         ["changes"] => changes::page(input, input.namespace()?),
         ["images"] => images::page(input, input.namespace()?),
         ["backups"] => backups::page(input, input.namespace()?),
+        ["components"] => components::page(input),
         ["resources"] => resources::index(input, input.data.discovery()?),
         ["resources", kind] => resources::list(input, &resource(kind)?, input.namespace()?),
         ["resources", kind, name] => object::page(input, &ObjectId::new(resource(kind)?, "", name)?)?,
