@@ -217,3 +217,13 @@ tests:
     exp_alerts:
     - exp_labels: {severity: critical, namespace: default, exported_namespace: shop, schedule: daily}
       exp_annotations: {summary: "The backup schedule shop/daily is overdue."}
+- interval: 1m
+  input_series:
+  - {series: 'trierarch_component_healthy{instance="m1",component="scheduler"}', values: 1x20 0x40}
+  alert_rule_test:
+  - {alertname: TrierarchComponentUnhealthy, eval_time: 20m, exp_alerts: []}
+  - alertname: TrierarchComponentUnhealthy
+    eval_time: 40m
+    exp_alerts:
+    - exp_labels: {severity: warning, instance: m1, component: scheduler}
+      exp_annotations: {summary: "The component scheduler of m1 is failing or stalled."}

@@ -118,6 +118,14 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.node }} is degraded: {{ $labels.reason }}."
+- name: trierarch-components
+  rules:
+  - alert: TrierarchComponentUnhealthy
+    expr: trierarch_component_healthy == 0
+    for: 5m
+    labels: {severity: warning}
+    annotations:
+      summary: "The component {{ $labels.component }} of {{ $labels.instance }} is failing or stalled."
 # Only the leader has these series, so the rules drop the instance. If the target has a label `namespace` of its own,
 # Prometheus renames that of the schedule to `exported_namespace`.
 - name: trierarch-backups
