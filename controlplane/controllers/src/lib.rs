@@ -65,6 +65,7 @@ mod world;
 // The folders only group the files. Their modules are used through these paths.
 pub use self::framework::{action, clock, cluster, events, manager, perform, runner, standby, work_queue};
 use self::framework::{cached_snapshot, index, node_totals, throttle};
+use self::node_lifecycle::NodeLiveness;
 pub use self::objects::resources;
 use self::objects::{children, conditions, history, keys, names, node_facts, pod_facts, scalable, service_pods};
 
@@ -74,85 +75,74 @@ pub use cluster::{Cluster, DeleteOptions, Notice, PatchKind, Propagation};
 pub use manager::{Config, Handle, Manager};
 pub use runner::{Context, Controller};
 
+#[doc(hidden)]
+pub use self::framework::{
+    decision::{Decision, FollowUp, Job},
+    factory::Factory,
+    manager::ControllerGroup,
+    reconciler::Reconciler,
+};
 pub use crate::deprecated::root::*;
 
-/// Creates all controllers with the system clock. `elected_at` is the time at which this master became the leader.
-/// Missing heartbeats before that time do not count against a node.
-pub fn all(cluster: &Arc<dyn Cluster>, config: &Config, elected_at: Timestamp) -> Vec<Arc<dyn Controller>> {
-    all_with_clock(cluster, &clock::system(), config, elected_at)
-}
-
-/// Like [`all`], but with the given clock.
-pub fn all_with_clock(
+/// Internal: returns the controllers that need nothing but the cluster. `elected_at` is the time at which this master
+/// became the leader. Missing heartbeats before that time do not count against a node.
+#[doc(hidden)]
+pub fn factories(
     cluster: &Arc<dyn Cluster>,
-    clock: &Clock,
+    liveness: NodeLiveness,
     config: &Config,
     elected_at: Timestamp,
-) -> Vec<Arc<dyn Controller>> {
-    all_with_liveness(
-        cluster,
-        node_lifecycle::NodeLiveness::new(Arc::clone(clock)),
-        config,
-        elected_at,
-    )
-}
-
-/// Like [`all`], for a caller that also tracks the liveness of nodes outside the API.
-pub fn all_with_liveness(
-    cluster: &Arc<dyn Cluster>,
-    node_liveness: node_lifecycle::NodeLiveness,
-    config: &Config,
-    elected_at: Timestamp,
-) -> Vec<Arc<dyn Controller>> {
+) -> Vec<Factory> {
     let registry = cluster.registry();
+    let extensions = cluster.extension_objects();
+    let node_grace = config.node_grace;
+    let terminated_pods_max = config.terminated_pods_max;
+
     vec![
-        Arc::new(namespace::Namespaces::new(Arc::clone(&registry)).with_extensions(cluster.extension_objects())),
-        Arc::new(service_account::ServiceAccounts),
-        Arc::new(certificates::ServingBundle::new(config.root_ca_pem.clone())),
-        Arc::new(certificates::RequestCleaner),
-        Arc::new(service_cidr::ServiceCidrs),
-        Arc::new(service_cidr::IpAddresses),
-        Arc::new(root_ca::RootCa::new(config.root_ca_pem.clone())),
-        Arc::new(node_ipam::NodeIpam::new(&config.cluster_cidr, config.node_mask)),
-        Arc::new(node_lifecycle::NodeLifecycle::with_liveness(
-            node_liveness.clone(),
-            config.node_grace,
-            elected_at,
-        )),
-        Arc::new(taint_eviction::AfterReconnect {
-            first_seen: Default::default(),
-            evictions_stop: Default::default(),
-            liveness: node_liveness.clone(),
-            elected_at,
+        Factory::stateless(namespace::Namespaces::new(Arc::clone(&registry)).with_extensions(Arc::clone(&extensions))),
+        Factory::stateless(service_account::ServiceAccounts),
+        Factory::stateless(certificates::ServingBundle::new(config.root_ca_pem.clone())),
+        Factory::stateless(certificates::RequestCleaner),
+        Factory::stateless(service_cidr::ServiceCidrs),
+        Factory::stateless(service_cidr::IpAddresses),
+        Factory::stateless(root_ca::RootCa::new(config.root_ca_pem.clone())),
+        Factory::stateless(node_ipam::NodeIpam::new(&config.cluster_cidr, config.node_mask)),
+        Factory::new({
+            let liveness = liveness.clone();
+            move || node_lifecycle::NodeMonitor::new(liveness.clone(), node_grace, elected_at)
         }),
-        Arc::new(replica_set::ReplicaController::new(replica_set::Flavour::ReplicaSet)),
-        Arc::new(replica_set::ReplicaController::new(
+        Factory::new({
+            let liveness = liveness.clone();
+            move || taint_eviction::AfterReconnect::new(liveness.clone(), elected_at)
+        }),
+        Factory::stateless(replica_set::ReplicaController::new(replica_set::Flavour::ReplicaSet)),
+        Factory::stateless(replica_set::ReplicaController::new(
             replica_set::Flavour::ReplicationController,
         )),
-        Arc::new(deployment::DeploymentController),
-        Arc::new(stateful_set::StatefulSets),
-        Arc::new(daemon_set::DaemonSets),
-        Arc::new(job::Jobs),
-        Arc::new(cron_job::CronJobs),
-        Arc::new(disruption::Budgets(Arc::clone(&registry))),
-        Arc::new(failover::Failover::new(node_liveness)),
-        Arc::new(attachments::Attachments::default()),
-        Arc::new(volumes::Volumes),
-        Arc::new(node_addresses::NodeAddresses::default()),
-        Arc::new(gateway::Gateways::new(clock::system())),
-        Arc::new(policy_status::PolicyStatus(Arc::clone(&registry))),
-        Arc::new(endpoints::EndpointsController),
-        Arc::new(endpoint_slice::EndpointSliceController),
-        Arc::new(endpoint_slice_mirroring::Mirroring),
-        Arc::new(departure::Departures::default()),
-        Arc::new(resource_quota::ResourceQuotas::new(Arc::clone(&registry))),
-        Arc::new(definitions::Definitions(Arc::clone(&registry))),
-        Arc::new(storage_migration::StorageMigrations(Arc::clone(&registry))),
-        Arc::new(api_services::ApiServices(Arc::clone(&registry))),
-        Arc::new(role_aggregation::RoleAggregation),
-        Arc::new(flow_control::FlowControl),
-        Arc::new(garbage_collector::GarbageCollector::new(registry).with_extensions(cluster.extension_objects())),
-        Arc::new(pod_gc::PodGc::new(config.terminated_pods_max)),
-        Arc::new(event_ttl::EventTtl::new(config.event_ttl)),
+        Factory::stateless(deployment::DeploymentController),
+        Factory::stateless(stateful_set::StatefulSets),
+        Factory::stateless(daemon_set::DaemonSets),
+        Factory::stateless(job::Jobs),
+        Factory::stateless(cron_job::CronJobs),
+        Factory::stateless(disruption::Budgets(Arc::clone(&registry))),
+        Factory::new(move || failover::Failover::new(liveness.clone())),
+        Factory::new(attachments::Attachments::default),
+        Factory::stateless(volumes::Volumes),
+        Factory::new(node_addresses::NodeAddresses::default),
+        Factory::new(|| gateway::Gateways::new(clock::system())),
+        Factory::stateless(policy_status::PolicyStatus(Arc::clone(&registry))),
+        Factory::stateless(endpoints::EndpointsController),
+        Factory::stateless(endpoint_slice::EndpointSliceController),
+        Factory::stateless(endpoint_slice_mirroring::Mirroring),
+        Factory::new(departure::Drainer::default),
+        Factory::stateless(resource_quota::ResourceQuotas::new(Arc::clone(&registry))),
+        Factory::stateless(definitions::Definitions(Arc::clone(&registry))),
+        Factory::stateless(storage_migration::StorageMigrations(Arc::clone(&registry))),
+        Factory::stateless(api_services::ApiServices(Arc::clone(&registry))),
+        Factory::stateless(role_aggregation::RoleAggregation),
+        Factory::stateless(flow_control::FlowControl),
+        Factory::new(move || garbage_collector::Collector::new(Arc::clone(&registry), Arc::clone(&extensions))),
+        Factory::new(move || pod_gc::PodCollector::new(terminated_pods_max)),
+        Factory::stateless(event_ttl::EventTtl::new(config.event_ttl)),
     ]
 }

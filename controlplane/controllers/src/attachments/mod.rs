@@ -7,7 +7,6 @@ mod tests;
 
 use std::collections::{BTreeSet, HashMap};
 
-use parking_lot::Mutex;
 use trierarch_api::json::{at, texts};
 use trierarch_api::snapshot::Change;
 use trierarch_api::volumes::{ATTACHMENTS, CLAIMS, DRIVERS, VOLUMES, claim_names};
@@ -16,19 +15,21 @@ use trierarch_api::{Object, ObjectKey, Snapshot};
 use self::plan::DiskState;
 pub(crate) use self::plan::{Target, disk_name};
 use crate::action::Plan;
+use crate::framework::decision::Decision;
+use crate::framework::reconciler::Reconciler;
 use crate::index::{self, Tag};
 use crate::keys;
 use crate::pod_facts::is_ready;
 use crate::pod_gc::is_out_of_service;
 use crate::resources::{NODES, PODS};
-use crate::runner::{Context, Controller};
+use crate::runner::Context;
 
 /// Keys are nodes and disks. A disk is a driver and a volume handle, which several PersistentVolumes can name. With one
 /// key for all of them, two plans never attach the same disk at the same time.
 #[derive(Default)]
 pub(crate) struct Attachments {
     /// The states that are not empty, by disk.
-    states: Mutex<HashMap<String, DiskState>>,
+    states: HashMap<String, DiskState>,
 }
 
 fn disk_key(volume: &Object) -> Option<ObjectKey> {
@@ -56,16 +57,16 @@ fn detach_state(node: &Object) -> (BTreeSet<String>, bool, bool) {
     )
 }
 
-impl Controller for Attachments {
+impl Reconciler for Attachments {
     fn name(&self) -> &'static str {
         "attachdetach-controller"
     }
 
-    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+    fn all(&mut self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         [all_disks(view), keys::all(view, &NODES, None)].concat()
     }
 
-    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&mut self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         let disk_at =
             |object: &Object, pointer: &str| disk_key(&*view.get(&VOLUMES, "", at(&object.value(), pointer))?);
         for pod in keys::versions(change, &PODS).filter(|pod| pod.pod().has_claims) {
@@ -94,18 +95,19 @@ impl Controller for Attachments {
         }
     }
 
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+    fn decide(&mut self, key: &ObjectKey, context: &Context<'_>) -> Decision {
         if key.resource == NODES {
             return context
                 .get(key)
-                .map_or_else(Plan::nothing, |node| plan::node_status(&node, context.view));
+                .map_or_else(Plan::nothing, |node| plan::node_status(&node, context.view))
+                .into();
         }
-        let mut states = self.states.lock();
+        let states = &mut self.states;
         let mut state = states.remove(&key.name).unwrap_or_default();
         let plan = plan::disk_attachments(&key.name, context.view, &mut state, context.now);
         if !state.is_empty() {
             states.insert(key.name.clone(), state);
         }
-        plan
+        plan.into()
     }
 }

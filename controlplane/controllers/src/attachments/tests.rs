@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 use trierarch_api::merge::json::merge;
 
 use super::*;
+use crate::framework::locked::Locked;
 use crate::world::{World, template};
 
 const DISK: &str = "kubernetes.io/csi/example.org^disk";
@@ -64,7 +65,7 @@ fn set_up_stale_mount(world: &World, node_is_ready: &str) -> ObjectKey {
 
 #[test]
 fn a_disk_is_detached_from_a_ready_node_only_after_it_is_unmounted() {
-    let world = World::new(Attachments::default());
+    let world = World::new(Locked::new(Attachments::default()));
     let node = set_up_stale_mount(&world, "True");
     world.wait(3600);
     assert_eq!(attached_nodes(&world), ["n1"]);
@@ -75,7 +76,7 @@ fn a_disk_is_detached_from_a_ready_node_only_after_it_is_unmounted() {
 #[test]
 fn a_disk_is_detached_from_an_unreachable_or_deleted_node_after_six_minutes() {
     for is_deleted in [false, true] {
-        let world = World::new(Attachments::default());
+        let world = World::new(Locked::new(Attachments::default()));
         let node = set_up_stale_mount(&world, "Unknown");
         if is_deleted {
             world.remove(&node);
@@ -89,7 +90,7 @@ fn a_disk_is_detached_from_an_unreachable_or_deleted_node_after_six_minutes() {
 
 #[test]
 fn a_disk_is_detached_from_an_out_of_service_node_immediately() {
-    let world = World::new(Attachments::default());
+    let world = World::new(Locked::new(Attachments::default()));
     let node = set_up_stale_mount(&world, "Unknown");
     world.edit(
         &node,
@@ -105,7 +106,7 @@ fn two_volumes_with_one_handle_are_one_disk() {
         (["ReadWriteOnce", "ReadWriteMany"], 1),
         (["ReadWriteMany"; 2], 2),
     ] {
-        let world = World::new(Attachments::default());
+        let world = World::new(Locked::new(Attachments::default()));
         bound_claim(&world, "a", modes[0]);
         bound_claim(&world, "b", modes[1]);
         add_pod_and_node(&world, "n1", "a");
@@ -116,7 +117,7 @@ fn two_volumes_with_one_handle_are_one_disk() {
 
 #[test]
 fn a_node_lists_its_attached_disks() {
-    let world = World::new(Attachments::default());
+    let world = World::new(Locked::new(Attachments::default()));
     bound_claim(&world, "a", "ReadWriteOnce");
     let [pod, node] = add_pod_and_node(&world, "n1", "a");
     assert_eq!(world.status(&node)["volumesAttached"], Value::Null);

@@ -11,8 +11,9 @@ use trierarch_api::kinds::autoscaler::source;
 use trierarch_api::pod_resources::is_sidecar;
 use trierarch_api::{GroupResource, LabelSelector, Object, Quantity, Registry, Snapshot};
 
+use super::AUTOSCALERS;
+use super::responses::Responses;
 use super::startup::is_startup_usage;
-use super::{AUTOSCALERS, Readings};
 use crate::index::{self, Tag};
 use crate::pod_facts::{is_active, phase};
 use crate::resources::NODES;
@@ -104,7 +105,7 @@ impl Workload<'_> {
     pub(super) fn propose(
         &self,
         metric: &Value,
-        readings: &Readings,
+        responses: &mut Responses,
     ) -> Option<Result<Proposal, (&'static str, String)>> {
         let (metric_type, metric_spec, namespace) =
             (str_field(metric, "type"), &metric[source(metric)], self.namespace);
@@ -121,11 +122,11 @@ impl Workload<'_> {
                 segment(name)
             )
         };
-        let pod_metrics = || {
+        let mut pod_metrics = || {
             let selector = self
                 .has_own_query()
                 .then(|| ("labelSelector", self.target.selector.to_string()));
-            readings(
+            responses.read(
                 &format!("/apis/metrics.k8s.io/v1beta1/namespaces/{namespace}/pods"),
                 selector.as_slice(),
             )
@@ -135,7 +136,7 @@ impl Workload<'_> {
             "ContainerResource" => ("FailedGetContainerResourceMetric", pod_metrics()),
             "Pods" => (
                 "FailedGetPodsMetric",
-                readings(
+                responses.read(
                     &custom_metric_path("pods/*"),
                     &[
                         ("labelSelector", self.target.selector.to_string()),
@@ -145,14 +146,14 @@ impl Workload<'_> {
             ),
             "Object" => (
                 "FailedGetObjectMetric",
-                readings(
+                responses.read(
                     &custom_metric_path(&self.described_object_path(&metric_spec["describedObject"])),
                     &[("metricLabelSelector", metric_selector)],
                 ),
             ),
             _ => (
                 "FailedGetExternalMetric",
-                readings(
+                responses.read(
                     &format!(
                         "/apis/external.metrics.k8s.io/v1beta1/namespaces/{namespace}/{}",
                         segment(name)

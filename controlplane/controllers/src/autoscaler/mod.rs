@@ -2,6 +2,7 @@
 
 mod behavior;
 mod metric;
+mod responses;
 mod selectors;
 mod startup;
 #[cfg(test)]
@@ -11,7 +12,6 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 use trierarch_api::json::{items, str_field};
 use trierarch_api::snapshot::Change;
@@ -19,12 +19,17 @@ use trierarch_api::{GroupResource, Object, ObjectKey, Registry, Snapshot, Uid};
 
 use self::behavior::Recommendations;
 use self::metric::Workload;
+use self::responses::Responses;
+pub use self::responses::{MetricRequest, MetricSource, Reading, Readings};
 use self::selectors::Selectors;
 use crate::action::{Action, Plan, Report, StatusWrite};
 use crate::children::as_count;
+pub use crate::deprecated::autoscaler::*;
 use crate::events::seconds;
+use crate::framework::decision::{Decision, FollowUp, Job};
+use crate::framework::reconciler::Reconciler;
 use crate::pod_facts::is_true;
-use crate::runner::{Context, Controller};
+use crate::runner::Context;
 use crate::scalable::Scalable;
 use crate::{conditions, keys};
 
@@ -33,60 +38,55 @@ const AUTOSCALERS: GroupResource = GroupResource::new("autoscaling", "horizontal
 pub const PERIOD: Duration = Duration::from_secs(5);
 const PENDING_METRICS_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The response of a metrics API, or an error message.
-pub type Reading = Result<Arc<Value>, String>;
-/// Returns a recent response for a path and query, or `None` while the request is pending. It does not block, because a
-/// reconciliation must never wait.
-pub type Readings = Box<dyn Fn(&str, &[(&str, String)]) -> Option<Reading> + Send + Sync>;
-
-pub struct Autoscalers {
+/// Internal: the controller.
+#[doc(hidden)]
+pub struct Autoscaling {
     registry: Arc<Registry>,
-    readings: Readings,
-    recommendations: Mutex<HashMap<Uid, Recommendations>>,
-    selectors: Mutex<Selectors>,
+    responses: Responses,
+    recommendations: HashMap<Uid, Recommendations>,
+    selectors: Selectors,
 }
 
-impl Controller for Autoscalers {
+impl Reconciler for Autoscaling {
     fn name(&self) -> &'static str {
         "horizontal-pod-autoscaler"
     }
 
-    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+    fn all(&mut self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         // A resync follows dropped changes, which may have included deletions.
         let existing_uids: HashSet<Uid> = view
             .list(&AUTOSCALERS, None)
             .iter()
             .map(|autoscaler| autoscaler.uid.clone())
             .collect();
-        self.recommendations.lock().retain(|uid, _| existing_uids.contains(uid));
+        self.recommendations.retain(|uid, _| existing_uids.contains(uid));
         self.selectors
-            .lock()
             .retain(|namespace, name| view.get(&AUTOSCALERS, namespace, name).is_some());
         keys::all(view, &AUTOSCALERS, None)
     }
 
     fn remembered(&self) -> usize {
-        self.recommendations.lock().len() + self.selectors.lock().count()
+        self.recommendations.len() + self.selectors.count()
     }
 
-    fn wake(&self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&mut self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         match (&change.old, &change.new) {
             _ if change.resource != AUTOSCALERS => {}
             (Some(old), None) => {
-                self.recommendations.lock().remove(&old.uid);
-                self.selectors.lock().remove(old);
+                self.recommendations.remove(&old.uid);
+                self.selectors.remove(old);
             }
             (Some(old), Some(new)) if old.generation == new.generation => {}
             _ => keys.extend(keys::changed(change, &AUTOSCALERS)),
         }
     }
 
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+    fn decide(&mut self, key: &ObjectKey, context: &Context<'_>) -> Decision {
         let Some(autoscaler) = context.get(key) else {
-            return Plan::nothing();
+            return Decision::default();
         };
         let mut status = json!({"observedGeneration": autoscaler.generation, "conditions": autoscaler.value()["status"]["conditions"]});
-        match self.scale(&autoscaler, &mut status, context) {
+        let plan = match self.scale(&autoscaler, &mut status, context) {
             Some(actions) => Plan {
                 actions,
                 status: StatusWrite::with(&autoscaler, status),
@@ -96,6 +96,15 @@ impl Controller for Autoscalers {
                 requeue_after: Some(PENDING_METRICS_POLL_INTERVAL),
                 ..Plan::nothing()
             },
+        };
+
+        let queries = self.responses.take_queries().into_iter().map(|(request, query)| {
+            let ended = |this: &mut Self, reading| this.query_ended(request, reading);
+            FollowUp::Start(Job::new(|_| query, ended))
+        });
+        Decision {
+            plan,
+            follow_ups: queries.collect(),
         }
     }
 }
@@ -103,18 +112,34 @@ impl Controller for Autoscalers {
 /// A replica count with its explanation, or else the reason and message of a failure.
 type Recommended = Result<(usize, String), (&'static str, String)>;
 
-impl Autoscalers {
-    pub fn new(registry: Arc<Registry>, readings: Readings) -> Self {
+impl Autoscaling {
+    pub fn new(registry: Arc<Registry>, source: MetricSource) -> Self {
         Self {
             registry,
-            readings,
-            recommendations: Mutex::default(),
-            selectors: Mutex::default(),
+            responses: Responses::new(source),
+            recommendations: HashMap::new(),
+            selectors: Selectors::default(),
         }
     }
 
+    fn query_ended(&mut self, request: MetricRequest, reading: Option<Reading>) -> Vec<FollowUp> {
+        let reading = reading.unwrap_or_else(|| Err("internal error: see the leader's log".to_owned()));
+        self.responses.insert(request.clone(), reading);
+
+        let expired = move |this: &mut Self, _: Option<()>| {
+            this.responses.remove(&request);
+            Vec::new()
+        };
+        // Keeps the result for longer than the slowest query takes, but evicts it before the same autoscaler's next
+        // period.
+        vec![FollowUp::Start(Job::new(
+            |_| tokio::time::sleep(PERIOD * 4 / 5),
+            expired,
+        ))]
+    }
+
     /// Updates `status` and returns the actions, or `None` while any metrics request is pending.
-    fn scale(&self, autoscaler: &Object, status: &mut Value, context: &Context<'_>) -> Option<Vec<Action>> {
+    fn scale(&mut self, autoscaler: &Object, status: &mut Value, context: &Context<'_>) -> Option<Vec<Action>> {
         let (value, now, namespace) = (autoscaler.value(), context.now, autoscaler.namespace.as_str());
         let (spec, reference) = (&value["spec"], &value["spec"]["scaleTargetRef"]);
         let report_failure = |status: &mut Value, name, reason, message: String| {
@@ -125,7 +150,7 @@ impl Autoscalers {
             ))
         };
         let Some(target) = Scalable::find(reference, namespace, context.view, &self.registry) else {
-            self.selectors.lock().remove(autoscaler);
+            self.selectors.remove(autoscaler);
             return report_failure(
                 status,
                 "AbleToScale",
@@ -137,7 +162,7 @@ impl Autoscalers {
                 ),
             );
         };
-        self.selectors.lock().set(autoscaler, &target.selector);
+        self.selectors.set(autoscaler, &target.selector);
         let (current, min_replicas, max_replicas) = (
             target.replicas,
             as_count(&spec["minReplicas"]).unwrap_or(1),
@@ -174,7 +199,7 @@ impl Autoscalers {
         }
         let mut pods = crate::index::pods_matching(context.view, namespace, &target.selector);
         pods.retain(|pod| target.selector.matches(&pod.labels));
-        let overlapping = self.selectors.lock().overlapping(autoscaler, &pods);
+        let overlapping = self.selectors.overlapping(autoscaler, &pods);
         // As in Kubernetes, the bounds are enforced even then.
         if let Some(other) = overlapping.filter(|_| (min_replicas..=max_replicas).contains(&current)) {
             let message = format!(
@@ -183,12 +208,13 @@ impl Autoscalers {
             );
             return report_failure(status, "ScalingActive", "AmbiguousSelector", message);
         }
+        let registry = Arc::clone(&self.registry);
         let workload = Workload {
             namespace,
             target: &target,
             pods: &pods,
             behavior: &spec["behavior"],
-            registry: &self.registry,
+            registry: &registry,
             view: context.view,
             now,
         };
@@ -219,7 +245,7 @@ impl Autoscalers {
 
     /// Returns the replica count that the metrics call for, or `None` while any metrics request is pending.
     fn recommend(
-        &self,
+        &mut self,
         autoscaler: &Object,
         spec: &Value,
         workload: &Workload<'_>,
@@ -229,7 +255,7 @@ impl Autoscalers {
         let current = workload.target.replicas;
         let now = workload.now;
         let pending_proposals: Vec<_> = items(spec, "metrics")
-            .map(|metric| workload.propose(metric, &self.readings))
+            .map(|metric| workload.propose(metric, &mut self.responses))
             .collect();
         let proposals: Vec<_> = pending_proposals.into_iter().collect::<Option<_>>()?;
         status["currentMetrics"] = proposals
@@ -265,7 +291,6 @@ impl Autoscalers {
                 };
                 (
                     self.recommendations
-                        .lock()
                         .entry(autoscaler.uid.clone())
                         .or_default()
                         .stabilize(&spec["behavior"], current, highest.replicas, now),

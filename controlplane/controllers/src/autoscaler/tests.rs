@@ -1,5 +1,7 @@
 //! Tests of the replica counts that result from metrics.
 
+use parking_lot::Mutex;
+
 use super::*;
 use crate::world::{World, owner, template};
 

@@ -5,7 +5,6 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use serde_json::json;
 use trierarch_api::departure::{APPLIED, LEFT};
 use trierarch_api::json::{items, str_field};
@@ -13,19 +12,22 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::{Object, ObjectKey, Snapshot, Uid};
 
 use crate::action::{Action, Plan};
+pub use crate::deprecated::departure::*;
 use crate::endpoint_slice::{MANAGED_BY, MANAGER};
+use crate::framework::decision::Decision;
+use crate::framework::reconciler::Reconciler;
 use crate::index;
 use crate::node_facts::NodeFacts;
 use crate::resources::{ENDPOINT_SLICES, LEASES, NODES, PODS};
-use crate::runner::{Context, Controller};
+use crate::runner::Context;
 
 const LEASE_NAMESPACE: &str = "kube-node-lease";
 
 /// The endpoint draining controller. Its keys are pods.
 #[derive(Default)]
-pub struct Departures {
+pub(crate) struct Drainer {
     /// The terminating pods that some nodes may still route to.
-    draining: Mutex<HashMap<ObjectKey, Draining>>,
+    draining: HashMap<ObjectKey, Draining>,
 }
 
 struct Draining {
@@ -36,15 +38,15 @@ struct Draining {
     awaited_node: String,
 }
 
-impl Departures {
+impl Drainer {
     fn waiting_for(&self, node: &str) -> Vec<ObjectKey> {
-        let draining = self.draining.lock();
+        let draining = &self.draining;
         let waiting = draining.iter().filter(|(_, pod)| pod.awaited_node == node);
         waiting.map(|(key, _)| key.clone()).collect()
     }
 }
 
-impl Controller for Departures {
+impl Reconciler for Drainer {
     fn name(&self) -> &'static str {
         "departure-controller"
     }
@@ -53,7 +55,7 @@ impl Controller for Departures {
         true
     }
 
-    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+    fn all(&mut self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         view.list(&PODS, None)
             .iter()
             .filter(|pod| pod.deletion_timestamp.is_some())
@@ -62,13 +64,13 @@ impl Controller for Departures {
     }
 
     fn remembered(&self) -> usize {
-        self.draining.lock().len()
+        self.draining.len()
     }
 
-    fn wake(&self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&mut self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         let (old, new) = (change.old.as_ref(), change.new.as_ref());
         if change.resource == ENDPOINT_SLICES {
-            let draining = self.draining.lock();
+            let draining = &self.draining;
             keys.extend(
                 new.into_iter()
                     .flat_map(terminating_pods)
@@ -85,13 +87,13 @@ impl Controller for Departures {
         } else if change.resource == PODS
             && let (Some(pod), None) = (old, new)
         {
-            self.draining.lock().remove(&pod.key());
+            self.draining.remove(&pod.key());
         }
     }
 
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+    fn decide(&mut self, key: &ObjectKey, context: &Context<'_>) -> Decision {
         let mut plan = Plan::nothing();
-        let mut draining = self.draining.lock();
+        let draining = &mut self.draining;
         let pod = context.view.get(&PODS, &key.namespace, &key.name).filter(|pod| {
             pod.deletion_timestamp.is_some()
                 && !pod.pod().node.is_empty()
@@ -99,11 +101,11 @@ impl Controller for Departures {
         });
         let Some(pod) = pod else {
             draining.remove(key);
-            return plan;
+            return plan.into();
         };
         let Some(terminating_revision) = terminating_since_revision(&pod, context.view) else {
             draining.remove(key);
-            return plan;
+            return plan.into();
         };
         // Keep the first revision, because later changes of the slices do not concern this pod.
         let known = draining.get(key).filter(|known| known.uid == pod.uid);
@@ -142,7 +144,7 @@ impl Controller for Departures {
                 json!({"metadata": {"annotations": {LEFT: "true"}}}),
             ));
         }
-        plan
+        plan.into()
     }
 }
 
@@ -216,6 +218,7 @@ mod tests {
 
     use super::*;
     use crate::fake::FakeCluster;
+    use crate::runner::Controller as _;
 
     struct World {
         cluster: Arc<FakeCluster>,

@@ -17,8 +17,8 @@ use trierarch_api::ObjectKey;
 pub(crate) use self::listing::Listing;
 pub use self::listing::{Entry, Found};
 use crate::cluster::Cluster;
-use crate::garbage_collector::{GarbageCollector, may_need_collection};
-use crate::runner::Controller as _;
+use crate::framework::reconciler::Reconciler as _;
+use crate::garbage_collector::{Collector, may_need_collection};
 
 /// The latest listing. The default stands for a cluster without extension servers.
 #[derive(Default)]
@@ -58,7 +58,7 @@ impl ExtensionObjects {
         if has_new_kinds {
             // Any stored object may have an owner of such a kind. Those stored after this line see the new listing.
             self.0.lock().listing.clone_from(&next);
-            keys.extend(GarbageCollector::new(cluster.registry()).all(&*cluster.snapshot()));
+            keys.extend(Collector::new(cluster.registry(), Arc::default()).all(&*cluster.snapshot()));
         }
         self.0.lock().replace(next, keys);
     }

@@ -4,13 +4,14 @@ use trierarch_api::{Kind, Object};
 use super::*;
 use crate::action::Action;
 use crate::fake::FakeCluster;
+use crate::framework::locked::Locked;
 use crate::namespace::Namespaces;
 use crate::resources::{CONFIG_MAPS, NAMESPACES};
 use crate::world::World;
 
 fn collector() -> (World, Arc<ExtensionObjects>) {
     let (cluster, extensions) = (FakeCluster::new(), Arc::default());
-    let collector = GarbageCollector::new(cluster.registry()).with_extensions(Arc::clone(&extensions));
+    let collector = Locked::new(Collector::new(cluster.registry(), Arc::clone(&extensions)));
     (World::with_cluster(cluster, collector), extensions)
 }
 

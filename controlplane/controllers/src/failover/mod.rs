@@ -9,16 +9,17 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use parking_lot::Mutex;
 use trierarch_api::failover::{PEERS, TAKE_OVER_AFTER};
 use trierarch_api::snapshot::Change;
 use trierarch_api::{Object, ObjectKey, Snapshot};
 
 use crate::action::{Action, Plan};
+use crate::framework::decision::Decision;
+use crate::framework::reconciler::Reconciler;
 use crate::keys;
 use crate::node_lifecycle::{LEASE_NAMESPACE, NodeLiveness};
 use crate::resources::{LEASES, NODES};
-use crate::runner::{Context, Controller};
+use crate::runner::Context;
 
 /// The interval at which a blocked or unfinished takeover is retried.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -28,7 +29,7 @@ const REPORT_EVERY: Duration = Duration::from_secs(600);
 /// The failover controller. Its keys are the Leases of nodes that have guarded pods.
 pub(crate) struct Failover {
     liveness: NodeLiveness,
-    renewals: Mutex<HashMap<String, Renewal>>,
+    renewals: HashMap<String, Renewal>,
 }
 
 /// The last version of a node's Lease.
@@ -56,17 +57,17 @@ impl Failover {
     pub(crate) fn new(node_liveness: NodeLiveness) -> Self {
         Self {
             liveness: node_liveness,
-            renewals: Mutex::default(),
+            renewals: HashMap::new(),
         }
     }
 }
 
-impl Controller for Failover {
+impl Reconciler for Failover {
     fn name(&self) -> &'static str {
         "failover-controller"
     }
 
-    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+    fn all(&mut self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         view.list(&LEASES, Some(LEASE_NAMESPACE))
             .iter()
             .filter(|lease| peers(lease).is_some())
@@ -74,7 +75,7 @@ impl Controller for Failover {
             .collect()
     }
 
-    fn wake(&self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&mut self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         keys.extend(
             keys::versions(change, &LEASES)
                 .find(|lease| peers(lease).is_some())
@@ -82,14 +83,15 @@ impl Controller for Failover {
         );
     }
 
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
-        let (mut plan, mut renewals) = (Plan::nothing(), self.renewals.lock());
+    fn decide(&mut self, key: &ObjectKey, context: &Context<'_>) -> Decision {
+        let mut plan = Plan::nothing();
+        let renewals = &mut self.renewals;
         let Some((version, peers)) = context
             .get(key)
             .and_then(|lease| Some((lease.resource_version, peers(&lease)?)))
         else {
             renewals.remove(&key.name);
-            return plan;
+            return plan.into();
         };
         // The time is read after the snapshot was taken. `context.now` was read before, and a pause between the two
         // would shorten the wait.
@@ -129,6 +131,6 @@ impl Controller for Failover {
                 plan.actions.extend(takeover.blocked.into_iter().map(Action::Record));
             }
         }
-        plan
+        plan.into()
     }
 }

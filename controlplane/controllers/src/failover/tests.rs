@@ -8,6 +8,7 @@ use trierarch_api::merge::json::merge;
 
 use super::*;
 use crate::fake::FakeCluster;
+use crate::framework::locked::Locked;
 use crate::resources::PODS;
 use crate::world::{World, template};
 
@@ -26,7 +27,7 @@ impl Fixture {
         let cluster = FakeCluster::new();
         let clock = Arc::clone(&cluster);
         let node_liveness = NodeLiveness::new(Arc::new(move || clock.now()));
-        let world = World::with_cluster(cluster, Failover::new(node_liveness.clone()));
+        let world = World::with_cluster(cluster, Locked::new(Failover::new(node_liveness.clone())));
         let node = world.put("v1 Node n1", json!({"status": {"volumesInUse": [DISK, "another"]}}));
         world.put("v1 Node n2", json!({}));
         let mut spec =
@@ -139,7 +140,7 @@ fn the_leader_of_a_restored_store_waits_the_full_timeout_for_an_old_lease() {
     let mut fixture = Fixture::new("n2,n3", &json!({}));
     fixture.wait(30, &["n2", "n3"]);
 
-    let controller = Failover::new(fixture.liveness.clone());
+    let controller = Locked::new(Failover::new(fixture.liveness.clone()));
     fixture.world = World::with_cluster(Arc::clone(&fixture.world.cluster), controller);
     assert_eq!(fixture.wait(30, &["n2", "n3"]), "db");
     assert_eq!(fixture.wait(10, &["n2", "n3"]), "");

@@ -10,7 +10,6 @@ mod tests;
 use std::collections::HashSet;
 use std::net::{IpAddr, Ipv4Addr};
 
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 use trierarch_api::address_range::{
     self, AddressRange, BOTH_FAMILIES_CONDITION, CONDITION, INGRESS_SERVICE, NAMESPACE, RANGE_SERVICE,
@@ -23,9 +22,12 @@ use trierarch_api::{Object, ObjectKey, Snapshot};
 
 use self::allocation::{Allocation, Outcome, Request, allocate};
 use crate::action::{Action, Plan, Report, StatusWrite};
+pub use crate::deprecated::floating_addresses::*;
+use crate::framework::decision::Decision;
+use crate::framework::reconciler::Reconciler;
 use crate::node_facts::NodeFacts;
 use crate::resources::{CONFIG_MAPS, ENDPOINT_SLICES, NODES, SERVICES};
-use crate::runner::{Context, Controller};
+use crate::runner::Context;
 use crate::{conditions, keys};
 
 /// Returns whether an address is reserved for the masters, the API, pods or cluster IPs.
@@ -33,10 +35,11 @@ pub type IsIpReserved = Box<dyn Fn(IpAddr) -> bool>;
 /// Like [`IsIpReserved`], for IPv4.
 pub type IsReserved = Box<dyn Fn(Ipv4Addr) -> bool>;
 
-/// The controller. Its keys are Services.
-pub struct FloatingAddresses {
+/// Internal: the controller. Its keys are Services.
+#[doc(hidden)]
+pub struct AddressAllocator {
     reserved: Box<dyn Fn() -> IsIpReserved + Send + Sync>,
-    state: Mutex<State>,
+    state: State,
 }
 
 #[derive(Default)]
@@ -111,26 +114,18 @@ fn publish(service: &Object, outcome: Option<&Outcome>, now: jiff::Timestamp) ->
     StatusWrite::with(service, status)
 }
 
-impl FloatingAddresses {
+impl AddressAllocator {
     /// Creates the controller. It calls `reserved` before each allocation.
-    pub fn for_all_families(reserved: impl Fn() -> IsIpReserved + Send + Sync + 'static) -> Self {
+    pub fn new(reserved: impl Fn() -> IsIpReserved + Send + Sync + 'static) -> Self {
         Self {
             reserved: Box::new(reserved),
-            state: Mutex::default(),
+            state: State::default(),
         }
     }
 
-    /// Like [`Self::for_all_families`], for a cluster in which only IPv4 addresses are reserved.
-    pub fn new(reserved: impl Fn() -> IsReserved + Send + Sync + 'static) -> Self {
-        Self::for_all_families(move || {
-            let is_reserved = reserved();
-            Box::new(move |address| matches!(address, IpAddr::V4(address) if is_reserved(address)))
-        })
-    }
-
-    fn outcome(&self, service: &Object, range: &AddressRange, view: &dyn Snapshot) -> Option<Outcome> {
+    fn outcome(&mut self, service: &Object, range: &AddressRange, view: &dyn Snapshot) -> Option<Outcome> {
         let request = Some(Request::of(service)).filter(|request| request.is_ours && !range.is_empty())?;
-        let mut state = self.state.lock();
+        let state = &mut self.state;
         // The view may already show a change of the Service that has not been announced yet.
         let is_known = (state.allocation.get(&service.uid)).is_some_and(|(known, _)| *known == request);
         if state.decided_at < state.changed_at || !is_known {
@@ -147,9 +142,9 @@ impl FloatingAddresses {
         Some(state.allocation.get(&service.uid)?.1.clone())
     }
 
-    fn service_changed(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn service_changed(&mut self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         let [before, after] = [&change.old, &change.new].map(|one| one.as_deref().map(Request::of).unwrap_or_default());
-        let mut state = self.state.lock();
+        let state = &mut self.state;
         if before != after {
             state.changed_at = state.changed_at.max(change.revision);
         }
@@ -161,7 +156,6 @@ impl FloatingAddresses {
         if change.new.is_none() {
             state.allocation.remove(&old.uid);
         }
-        drop(state);
         // The Service may have released an address that another one waits for.
         if !was_waiting || !before.published.is_empty() {
             let services = view.list(&SERVICES, None);
@@ -171,20 +165,20 @@ impl FloatingAddresses {
     }
 }
 
-impl Controller for FloatingAddresses {
+impl Reconciler for AddressAllocator {
     fn name(&self) -> &'static str {
         "floating-address-controller"
     }
 
-    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
-        let mut state = self.state.lock();
+    fn all(&mut self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+        let state = &mut self.state;
         state.changed_at = state.changed_at.max(view.revision());
         let services = view.list(&SERVICES, None);
         let relevant = services.iter().filter(|service| Request::of(service).is_relevant());
         relevant.map(|service| service.key()).chain([ingress_key()]).collect()
     }
 
-    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&mut self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         let (old, new) = (change.old.as_deref(), change.new.as_deref());
         let has_range = || !AddressRange::of(view).is_empty();
         let changes_settings =
@@ -207,13 +201,13 @@ impl Controller for FloatingAddresses {
     }
 
     fn remembered(&self) -> usize {
-        self.state.lock().allocation.len()
+        self.state.allocation.len()
     }
 
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+    fn decide(&mut self, key: &ObjectKey, context: &Context<'_>) -> Decision {
         let (view, range) = (context.view, AddressRange::of(context.view));
         if range.is_empty() {
-            self.state.lock().allocation = Allocation::new();
+            self.state.allocation = Allocation::new();
         }
         let has_ingresses = || {
             view.list(&INGRESSES, None)
@@ -227,7 +221,7 @@ impl Controller for FloatingAddresses {
             }
             Some(service) if *key == ingress_key() && range.is_empty() => return Action::delete(&service).into(),
             Some(service) if Request::of(&service).is_relevant() => service,
-            _ => return Plan::nothing(),
+            _ => return Decision::default(),
         };
         let (outcome, request) = (self.outcome(&service, &range, view), Request::of(&service));
         // A Service from before the range stays reachable at the nodes' addresses until it gets its own.
@@ -249,6 +243,6 @@ impl Controller for FloatingAddresses {
         if *key == ingress_key() && plan.status.is_none() {
             plan.actions.extend(extend_ingress_service(&service, view));
         }
-        plan
+        plan.into()
     }
 }

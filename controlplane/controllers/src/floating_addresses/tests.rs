@@ -3,6 +3,7 @@
 use trierarch_api::node_ports::published_addresses;
 
 use super::*;
+use crate::framework::locked::Locked;
 use crate::node_addresses::NodeAddresses;
 use crate::world::World;
 
@@ -35,7 +36,7 @@ fn add(world: &World, name: &str, port: u16) -> ObjectKey {
 /// Runs both controllers that assign addresses, and returns the last byte of each object's address.
 fn addresses<const N: usize>(world: &World, keys: [&ObjectKey; N]) -> [String; N] {
     world.settle();
-    World::with_cluster(world.cluster.clone(), NodeAddresses::default()).settle();
+    World::with_cluster(world.cluster.clone(), Locked::new(NodeAddresses::default())).settle();
     keys.map(|key| published_addresses(&world.object(key).value()).replace("10.0.0.", ""))
 }
 

@@ -4,15 +4,17 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use futures::{StreamExt as _, stream};
 use jiff::Timestamp;
-use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::sync::mpsc;
-use trierarch_api::ObjectKey;
+use tokio::sync::{Mutex, OwnedMutexGuard, mpsc};
+use trierarch_api::{ApiError, ObjectKey};
+use trierarch_supervision::{Component, Context, StartError};
 
 use crate::action::Report;
 use crate::clock::Clock;
 use crate::cluster::{Cluster, PatchKind};
+pub use crate::deprecated::events::*;
 use crate::resources::EVENTS;
 
 /// The maximum number of reports that wait to be written. Further reports are dropped, because Events are best effort.
@@ -22,7 +24,7 @@ const CACHED_EVENTS_MAX: usize = 4096;
 /// Records Events on behalf of one controller.
 #[derive(Clone)]
 pub struct Recorder {
-    component: &'static str,
+    pub(crate) component: &'static str,
     queue: mpsc::Sender<(&'static str, Report)>,
 }
 
@@ -35,37 +37,20 @@ impl Recorder {
     }
 }
 
-/// Creates recorders, and writes their reports until [`Recorders::stop`] is called.
-pub struct Recorders {
-    queue: mpsc::Sender<(&'static str, Report)>,
-    writer: Mutex<Option<tokio::task::JoinHandle<()>>>,
+/// The reports that wait and the Events that were written. They outlive a restart of the writer, which holds both locks
+/// while it runs.
+#[derive(Clone)]
+pub(crate) struct EventQueue {
+    sender: mpsc::Sender<(&'static str, Report)>,
+    pub(crate) reports: Arc<Mutex<mpsc::Receiver<(&'static str, Report)>>>,
+    pub(crate) log: Arc<Mutex<EventLog>>,
 }
 
-impl Recorders {
-    /// Starts the writer on the current runtime.
-    pub fn start(cluster: Arc<dyn Cluster>, clock: Clock) -> Self {
-        let (queue, reports) = mpsc::channel(QUEUE_CAPACITY);
-        let writer = tokio::spawn(write_all(cluster, clock, reports));
-        Self {
-            queue,
-            writer: Mutex::new(Some(writer)),
-        }
-    }
-
-    /// Returns a recorder whose Events have `component` as their source.
-    pub fn recorder(&self, component: &'static str) -> Recorder {
-        Recorder {
-            component,
-            queue: self.queue.clone(),
-        }
-    }
-
-    /// Stops the writer and drops the queued reports.
-    pub fn stop(&self) {
-        if let Some(writer) = self.writer.lock().take() {
-            writer.abort();
-        }
-    }
+pub(crate) struct EventLog {
+    cluster: Arc<dyn Cluster>,
+    clock: Clock,
+    seen: HashMap<(&'static str, String, &'static str, String), CachedEvent>,
+    serial: u64,
 }
 
 struct CachedEvent {
@@ -73,38 +58,93 @@ struct CachedEvent {
     count: u64,
 }
 
-async fn write_all(cluster: Arc<dyn Cluster>, clock: Clock, mut reports: mpsc::Receiver<(&'static str, Report)>) {
-    let mut seen: HashMap<(&'static str, String, &'static str, String), CachedEvent> = HashMap::new();
-    let mut serial: u64 = 0;
-    while let Some((component, report)) = reports.recv().await {
-        let now = clock();
+/// The component that writes the reports of all controllers.
+pub(super) struct EventWriter(OwnedMutexGuard<EventLog>);
+
+pub(super) enum Message {
+    /// The controller with this name has made a report.
+    Reported(&'static str, Report),
+}
+
+impl EventQueue {
+    pub(crate) fn new(cluster: Arc<dyn Cluster>, clock: Clock) -> Self {
+        let (sender, reports) = mpsc::channel(QUEUE_CAPACITY);
+        let log = EventLog {
+            cluster,
+            clock,
+            seen: HashMap::new(),
+            serial: 0,
+        };
+
+        Self {
+            sender,
+            reports: Arc::new(Mutex::new(reports)),
+            log: Arc::new(Mutex::new(log)),
+        }
+    }
+
+    /// Returns a recorder whose Events have `component` as their source.
+    pub(crate) fn recorder(&self, component: &'static str) -> Recorder {
+        Recorder {
+            component,
+            queue: self.sender.clone(),
+        }
+    }
+}
+
+impl Component for EventWriter {
+    type Input = EventQueue;
+    type Message = Message;
+
+    async fn start(queue: EventQueue, context: &Context<Message>) -> Result<Self, StartError> {
+        let EventQueue { sender, reports, log } = queue;
+        context.measure_queue(move || QUEUE_CAPACITY - sender.capacity());
+
+        let mut reports = reports.lock_owned().await;
+        let reports = stream::poll_fn(move |task| reports.poll_recv(task));
+        context.forward(reports.map(|(component, report)| Message::Reported(component, report)));
+        Ok(Self(log.lock_owned().await))
+    }
+
+    async fn handle(&mut self, Message::Reported(component, report): Message, context: &Context<Message>) {
+        match self.0.write(component, &report).await {
+            Ok(()) => context.succeeded(),
+            Err(error) => context.note_error(&error),
+        }
+    }
+}
+
+impl EventLog {
+    pub(crate) async fn write(&mut self, component: &'static str, report: &Report) -> Result<(), ApiError> {
+        let now = (self.clock)();
         let uid = report.about["uid"].as_str().unwrap_or_default().to_owned();
         let identity = (component, uid, report.reason, report.message.clone());
-        if let Some(cached) = seen.get_mut(&identity) {
+        if let Some(cached) = self.seen.get_mut(&identity) {
             cached.count += 1;
             let patch = json!({"count": cached.count, "lastTimestamp": seconds(now)});
-            if cluster.patch(&cached.key, PatchKind::Merge, patch, None).await.is_ok() {
-                continue;
+            if self
+                .cluster
+                .patch(&cached.key, PatchKind::Merge, patch, None)
+                .await
+                .is_ok()
+            {
+                return Ok(());
             }
         }
-        serial += 1;
-        let event = event(component, &report, now, serial);
+
+        self.serial += 1;
+        let event = event(component, report, now, self.serial);
         let namespace = event["metadata"]["namespace"].as_str().unwrap_or("default").to_owned();
-        match cluster.create(&EVENTS, &namespace, event).await {
-            Ok(created) => {
-                if seen.len() >= CACHED_EVENTS_MAX {
-                    seen.clear();
-                }
-                seen.insert(
-                    identity,
-                    CachedEvent {
-                        key: created.key(),
-                        count: 1,
-                    },
-                );
-            }
-            Err(error) => tracing::debug!(controller = component, error = %error, "Failed to write an event"),
+        let created = self.cluster.create(&EVENTS, &namespace, event).await;
+        let key = created
+            .inspect_err(|error| tracing::debug!(controller = component, %error, "Failed to write an event"))?
+            .key();
+
+        if self.seen.len() >= CACHED_EVENTS_MAX {
+            self.seen.clear();
         }
+        self.seen.insert(identity, CachedEvent { key, count: 1 });
+        Ok(())
     }
 }
 

@@ -7,19 +7,19 @@
 
 use std::cmp::Reverse;
 use std::ops::Range;
-use std::sync::Arc;
+use std::rc::Rc;
 use std::time::Duration;
 
 use jiff::Timestamp;
-use tokio::sync::Notify;
+use tokio::task::JoinError;
 use trierarch_api::snapshot::Change;
 use trierarch_api::volumes::{CLAIMS, VOLUMES};
-use trierarch_api::{GroupResource, Snapshot};
+use trierarch_api::{GroupResource, ObjectKey, Snapshot};
+use trierarch_supervision::{Component, Context, StartError, spawn_blocking};
 
-use crate::clock::Clock;
-use crate::cluster::Cluster;
+use super::slot::{Shared, Slot};
+use crate::cached_snapshot::CachedSnapshot;
 use crate::resources::{DAEMON_SETS, DEPLOYMENTS, JOBS, PODS, REPLICA_SETS, SERVICES, STATEFUL_SETS};
-use crate::runner::{ContinueFullPass, Running};
 
 /// The length of a turn while the thread has little else to do.
 const TURN_MIN: Duration = Duration::from_millis(1);
@@ -47,72 +47,175 @@ const RECENT_RESOURCES: [GroupResource; 9] = [
 /// The number of objects of each such resource that come first.
 const RECENT_MAX: usize = 250;
 
-/// The signals between the tasks of the pass.
-#[derive(Clone, Default)]
+/// The component that gives turns to the controllers that have a backlog. The work that remains is in their slots, so
+/// a restart continues the pass.
 pub(super) struct FullPass {
-    /// Notified when keys were added to a backlog, and when a plan of the pass has completed.
-    pub(super) may_continue: Arc<Notify>,
-    must_scan: Arc<Notify>,
+    shared: Rc<Shared>,
+    next_slot: usize,
+    /// The number of slots to try before no runner is assumed to be able to continue.
+    untried: usize,
+    awaits_turn: bool,
+    is_scanning: bool,
+    /// The total time of this pass's turns.
+    used: Duration,
+    last_turn: Duration,
+}
+
+pub(super) enum Message {
+    /// A pass has begun, or one of its plans has completed.
+    MayContinue,
+    /// The other tasks have run, which took `waited`.
+    TurnDue { slot: usize, waited: Duration },
+    /// A scan has ended, which serves this many `resyncs`.
+    Scanned {
+        slot: usize,
+        resyncs: u64,
+        keys: Result<Vec<ObjectKey>, JoinError>,
+    },
+}
+
+/// Queues the keys of these controllers. Those that need a scan follow later.
+pub(super) fn begin(shared: &Shared, snapshot: &dyn Snapshot, slots: &[Rc<Slot>]) {
+    let index = shared.index.borrow();
+    let view = CachedSnapshot::new(snapshot).with_index(&index);
+    let recent = recent_changes(&view);
+
+    slots.iter().for_each(|slot| slot.resync(&view, &recent));
+    shared.full_pass.send_replace(());
+}
+
+impl Component for FullPass {
+    type Input = Rc<Shared>;
+    type Message = Message;
+
+    async fn start(shared: Rc<Shared>, context: &Context<Message>) -> Result<Self, StartError> {
+        context.on_change(shared.full_pass.subscribe(), || Message::MayContinue);
+        context.notify(Message::MayContinue);
+
+        Ok(Self {
+            shared,
+            next_slot: 0,
+            untried: 0,
+            awaits_turn: false,
+            is_scanning: false,
+            used: Duration::ZERO,
+            last_turn: Duration::ZERO,
+        })
+    }
+
+    async fn handle(&mut self, message: Message, context: &Context<Message>) {
+        let has_progressed = match message {
+            Message::MayContinue => true,
+            Message::TurnDue { slot, waited } => self.give_turn(slot, waited).await,
+            Message::Scanned { slot, resyncs, keys } => {
+                self.finish_scan(slot, resyncs, keys, context);
+                true
+            }
+        };
+        if has_progressed {
+            self.untried = self.shared.slots.len();
+        }
+
+        if !self.is_scanning {
+            self.start_scan(context);
+        }
+        if !self.awaits_turn {
+            self.schedule_turn(context);
+        }
+    }
 }
 
 impl FullPass {
-    /// Queues the keys of all controllers. Those that need a scan follow later.
-    pub(super) fn begin(&self, view: &dyn Snapshot, running: &[Running]) {
-        let recent = recent_changes(view);
-        running.iter().for_each(|running| running.resync(view, &recent));
-        self.may_continue.notify_one();
-        self.must_scan.notify_one();
+    /// Finds the keys of the next controller that [scans](crate::Controller::scans_for_keys) for them. Another thread
+    /// does that, so that changes are handled meanwhile.
+    fn start_scan(&mut self, context: &Context<Message>) {
+        let wanted = self.shared.slots.iter().map(|slot| slot.scans_wanted.get()).enumerate();
+        // The one that has waited longest comes first, so that frequent resyncs starve none.
+        let longest = wanted
+            .filter(|(_, resyncs)| *resyncs > 0)
+            .min_by_key(|(_, resyncs)| Reverse(*resyncs));
+        let Some((slot, resyncs)) = longest else { return };
+
+        let factory = self.shared.slots[slot].factory.clone();
+        let snapshot = self.shared.cluster.snapshot();
+        let scan = spawn_blocking(move || factory.create().all(&*snapshot));
+        context.start(async move {
+            let keys = scan.await;
+            Message::Scanned { slot, resyncs, keys }
+        });
+        self.is_scanning = true;
     }
 
-    /// Whenever a pass begins, finds the keys of the controllers that [scan](crate::Controller::scans_for_keys) for
-    /// them. Another thread does that, so that changes are handled meanwhile.
-    pub(super) async fn scan(self, cluster: Arc<dyn Cluster>, running: Vec<Running>) {
-        loop {
-            self.must_scan.notified().await;
-            for one in running.iter().filter(|one| one.controller.scans_for_keys()) {
-                let (controller, snapshot) = (Arc::clone(&one.controller), cluster.snapshot());
-                match tokio::task::spawn_blocking(move || controller.all(&*snapshot)).await {
-                    Ok(keys) => one.queue.0.lock().add_to_backlog(keys),
-                    Err(error) => tracing::error!(
-                        controller = one.controller.name(),
-                        %error,
-                        "Could not find the objects to reconcile"
-                    ),
-                }
-                self.may_continue.notify_one();
+    fn finish_scan(
+        &mut self,
+        slot: usize,
+        resyncs: u64,
+        keys: Result<Vec<ObjectKey>, JoinError>,
+        context: &Context<Message>,
+    ) {
+        let slot = &self.shared.slots[slot];
+        slot.scans_wanted.set(slot.scans_wanted.get() - resyncs);
+        self.is_scanning = false;
+
+        match keys {
+            Ok(keys) => slot.queue().add_to_backlog(keys),
+            Err(error) => {
+                tracing::error!(controller = slot.factory.name(), %error, "Could not find the objects to reconcile");
+                context.note_error(&error);
             }
         }
     }
 
-    /// Gives turns to the controllers that have a backlog, until they stop.
-    pub(super) async fn run(self, running: Vec<Running>, clock: Clock) {
-        let since = |start: Timestamp| Duration::try_from(clock().duration_since(start)).unwrap_or_default();
-        let (mut used, mut last_turn) = (Duration::ZERO, Duration::ZERO);
-        loop {
-            if !running.iter().any(|one| one.queue.0.lock().has_backlog()) {
-                used = Duration::ZERO;
-            }
-            self.may_continue.notified().await;
-            let mut has_progressed = true;
-            while std::mem::take(&mut has_progressed) {
-                for one in running.iter().filter(|one| one.queue.0.lock().has_backlog()) {
-                    let yielded_at = clock();
-                    tokio::task::yield_now().await;
-                    let waited = since(yielded_at);
-                    if let Some(pause) = pause_after(used, last_turn, waited) {
-                        tokio::time::sleep(pause).await;
-                    }
-                    let (turn, began_at) = (turn_after(waited), clock());
-                    match one.runner.send(ContinueFullPass(turn)).await {
-                        Ok(has_started_any) => has_progressed |= has_started_any,
-                        Err(_stopped) => return,
-                    }
-                    last_turn = since(began_at).min(TURN_MAX);
-                    used += last_turn;
-                }
+    fn schedule_turn(&mut self, context: &Context<Message>) {
+        let slots = &self.shared.slots;
+        while self.untried > 0 {
+            let slot = self.next_slot;
+            self.next_slot = (slot + 1) % slots.len();
+            self.untried -= 1;
+
+            if slots[slot].queue().has_backlog() {
+                let others = let_others_run(Rc::clone(&slots[slot]), self.used, self.last_turn);
+                context.wait_for(async move {
+                    let waited = others.await;
+                    Message::TurnDue { slot, waited }
+                });
+                self.awaits_turn = true;
+                return;
             }
         }
+
+        if !slots.iter().any(|slot| slot.queue().has_backlog()) {
+            self.used = Duration::ZERO;
+            context.succeeded();
+        }
     }
+
+    async fn give_turn(&mut self, slot: usize, waited: Duration) -> bool {
+        let slot = &self.shared.slots[slot];
+        let began_at = slot.now();
+        let has_started_any = slot.give_turn(turn_after(waited)).await;
+
+        self.last_turn = since(began_at, slot).min(TURN_MAX);
+        self.used += self.last_turn;
+        self.awaits_turn = false;
+        has_started_any
+    }
+}
+
+/// Waits until the next turn is due, and returns the time that other tasks have taken.
+async fn let_others_run(slot: Rc<Slot>, used: Duration, last_turn: Duration) -> Duration {
+    let yielded_at = slot.now();
+    tokio::task::yield_now().await;
+    let waited = since(yielded_at, &slot);
+
+    if let Some(pause) = pause_after(used, last_turn, waited) {
+        tokio::time::sleep(pause).await;
+    }
+    waited
+}
+
+fn since(start: Timestamp, slot: &Slot) -> Duration {
+    Duration::try_from(slot.now().duration_since(start)).unwrap_or_default()
 }
 
 fn turn_after(waited: Duration) -> Duration {
@@ -147,18 +250,17 @@ fn recent_changes(view: &dyn Snapshot) -> Vec<Change> {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::mpsc;
+    use std::sync::{Arc, mpsc};
 
     use parking_lot::Mutex;
     use serde_json::json;
     use tokio::sync::watch;
-    use trierarch_api::ObjectKey;
 
     use super::*;
     use crate::action::{Action, Plan};
     use crate::fake::FakeCluster;
     use crate::runner::{Context, Controller};
-    use crate::{Manager, keys};
+    use crate::{Clock, Cluster, Manager, keys};
 
     /// The name of the key and the time on the fake clock, for each reconciliation.
     type Log = Vec<(String, Timestamp)>;

@@ -1,24 +1,25 @@
-//! Starts all controllers when this master becomes the leader, and stops them when it loses leadership.
+//! Declares the controllers' part of the leader's supervision tree.
 
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use actix::{Actor, Arbiter};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
-use trierarch_api::{ObjectKey, Snapshot};
+use tokio::sync::watch;
+use trierarch_supervision::Child;
 
+use super::dispatcher::Dispatcher;
+use super::factory::Factory;
 use super::full_pass::FullPass;
-use super::standby::{self, Standby};
-use crate::cached_snapshot::CachedSnapshot;
+use super::slot::{Gauges, Shared, Slot};
+use super::standby::Standby;
 use crate::clock::Clock;
-use crate::cluster::{Cluster, Notice};
-use crate::events::Recorders;
-use crate::index::Index;
-use crate::runner::{Controller, Runner, Running, SharedQueue, Stop, isolate};
-
-/// The maximum number of changes that are dispatched with one snapshot.
-const NOTICE_BATCH_MAX: usize = 2048;
+use crate::cluster::Cluster;
+pub use crate::deprecated::manager::*;
+use crate::events::{EventQueue, EventWriter};
+use crate::runner::Runner;
 
 /// The settings of the controllers.
 #[derive(Clone, Debug)]
@@ -50,203 +51,81 @@ impl Default for Config {
     }
 }
 
-/// Starts the controllers on the leading master.
-pub struct Manager {}
-
-/// A handle to the running controllers. Dropping it stops them.
-pub struct Handle {
-    arbiter: Arbiter,
-    running: Vec<Running>,
-    recorders: Arc<Recorders>,
-    stop: Option<oneshot::Sender<()>>,
-}
-
-impl Manager {
-    /// Starts all controllers on a dedicated thread. Call it on the leader, after a linearizable read in the leader's
-    /// own term, inside an actix `System`.
-    pub async fn start(cluster: Arc<dyn Cluster>, clock: Clock, config: Config) -> Handle {
-        let controllers = crate::all_with_clock(&cluster, &clock, &config, clock());
-        Self::start_these(cluster, clock, controllers).await
-    }
-
-    /// Starts the given controllers.
-    pub async fn start_these(cluster: Arc<dyn Cluster>, clock: Clock, controllers: Vec<Arc<dyn Controller>>) -> Handle {
-        Self::start_from(cluster, clock, controllers, None).await
-    }
-
-    /// Like [`Manager::start_these`], but reuses what this master has prepared as a follower.
-    pub async fn start_from(
-        cluster: Arc<dyn Cluster>,
-        clock: Clock,
-        controllers: Vec<Arc<dyn Controller>>,
-        standby: Option<Standby>,
-    ) -> Handle {
-        let arbiter = Arbiter::new();
-        let (ready, started) = oneshot::channel();
-        let (stop, stopped) = oneshot::channel();
-        arbiter.spawn(async move {
-            // Subscribe first, so that no change is missed between the initial list and the start of the stream.
-            let changes = cluster.subscribe();
-            let index = Arc::<Mutex<Index>>::default();
-            let full_pass = FullPass::default();
-            let recorders = Arc::new(Recorders::start(Arc::clone(&cluster), clock.clone()));
-            let running: Vec<Running> = controllers
-                .into_iter()
-                .map(|controller| {
-                    let queue = SharedQueue::default();
-                    let recorder = recorders.recorder(controller.name());
-                    let runner = Runner::new(
-                        Arc::clone(&controller),
-                        Arc::clone(&cluster),
-                        clock.clone(),
-                        recorder,
-                        queue.clone(),
-                        Arc::clone(&index),
-                        Arc::clone(&full_pass.may_continue),
-                    )
-                    .start();
-                    Running {
-                        controller,
-                        queue,
-                        runner,
-                        clock: clock.clone(),
-                    }
-                })
-                .collect();
-            if ready.send((running.clone(), recorders)).is_err() {
-                return;
-            }
-            // The tasks stop with the arbiter.
-            actix::spawn(full_pass.clone().run(running.clone(), clock));
-            actix::spawn(full_pass.clone().scan(Arc::clone(&cluster), running.clone()));
-            // No other task has run on this thread yet, so no controller decides anything before the index is complete.
-            {
-                let snapshot = cluster.snapshot();
-                *index.lock() = standby::index_of(&*snapshot, standby);
-                full_pass.begin(&CachedSnapshot::new(&*snapshot).with_index(&index.lock()), &running);
-            }
-            dispatch(cluster, changes, running, index, full_pass, stopped).await;
-        });
-        let (running, recorders) = started
-            .await
-            .expect("the arbiter was just started and its first task sends before it can end");
-        Handle {
-            arbiter,
-            running,
-            recorders,
-            stop: Some(stop),
-        }
-    }
-}
-
-async fn dispatch(
+/// Internal: the controllers of one term, with what outlives their restarts.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct ControllerGroup {
     cluster: Arc<dyn Cluster>,
-    mut changes: tokio::sync::mpsc::Receiver<Notice>,
-    running: Vec<Running>,
-    index: Arc<Mutex<Index>>,
-    full_pass: FullPass,
-    mut stopped: oneshot::Receiver<()>,
-) {
-    for running in &running {
-        if let Some(alarms) = running.controller.alarms() {
-            // The task stops with the arbiter.
-            actix::spawn(forward_alarms(alarms, running.clone()));
+    clock: Clock,
+    controllers: Vec<(Factory, Arc<Gauges>)>,
+    events: EventQueue,
+    standby: Arc<Mutex<Option<Standby>>>,
+}
+
+impl ControllerGroup {
+    /// `standby` is what this master has prepared as a follower.
+    pub fn new(cluster: Arc<dyn Cluster>, clock: Clock, factories: Vec<Factory>, standby: Option<Standby>) -> Self {
+        Self {
+            events: EventQueue::new(Arc::clone(&cluster), Arc::clone(&clock)),
+            cluster,
+            clock,
+            controllers: factories.into_iter().map(|factory| (factory, Arc::default())).collect(),
+            standby: Arc::new(Mutex::new(standby)),
         }
     }
-    let mut notices = Vec::new();
-    loop {
-        tokio::select! {
-            _ = &mut stopped => return,
-            count = changes.recv_many(&mut notices, NOTICE_BATCH_MAX) => if count == 0 {
-                return;
-            },
-        }
-        dispatch_batch(
-            &*cluster.snapshot(),
-            &mut index.lock(),
-            &running,
-            &full_pass,
-            std::mem::take(&mut notices),
+
+    /// Declares the controllers' thread. Start it on the leader, after a linearizable read in the leader's own term.
+    pub fn child(&self) -> Child {
+        let group = self.clone();
+        Child::thread("controllers", move || group.children())
+    }
+
+    pub(crate) fn children(&self) -> Vec<Child> {
+        let controllers = self.controllers.iter().cloned();
+        let slots = controllers.map(|(factory, gauges)| Rc::new(Slot::new(factory, gauges, Arc::clone(&self.clock))));
+        let shared = Rc::new(Shared {
+            cluster: Arc::clone(&self.cluster),
+            slots: slots.collect(),
+            index: RefCell::default(),
+            is_dispatching: Cell::new(false),
+            full_pass: watch::Sender::new(()),
+        });
+
+        // The runners decide only while the dispatcher runs, so they all begin and stop together.
+        let mut children = vec![Child::new::<EventWriter>("event-writer", self.events.clone())];
+        children.extend(
+            shared
+                .slots
+                .iter()
+                .map(|slot| self.runner(Rc::clone(slot), Rc::clone(&shared))),
         );
-        if !changes.is_empty() {
-            // Let the runners make progress, however many changes arrive.
-            tokio::task::yield_now().await;
-        }
+        children.extend([
+            Child::new::<Dispatcher>("dispatcher", (Rc::clone(&shared), Arc::clone(&self.standby))),
+            Child::new::<FullPass>("full-pass", shared),
+        ]);
+        children
     }
-}
 
-async fn forward_alarms(mut alarms: tokio::sync::mpsc::UnboundedReceiver<ObjectKey>, running: Running) {
-    while let Some(key) = alarms.recv().await {
-        running.wake(vec![key]);
+    fn runner(&self, slot: Rc<Slot>, shared: Rc<Shared>) -> Child {
+        let name = slot.factory.name();
+        let recorder = self.events.recorder(name);
+        Child::actor(name, move |scope, _| {
+            Runner::new(Rc::clone(&slot), Rc::clone(&shared), recorder.clone(), scope)
+        })
     }
-}
 
-fn dispatch_batch(
-    snapshot: &dyn Snapshot,
-    index: &mut Index,
-    running: &[Running],
-    full_pass: &FullPass,
-    notices: Vec<Notice>,
-) {
-    let mut changes = Vec::with_capacity(notices.len());
-    for notice in notices {
-        match notice {
-            Notice::Changed(change) => {
-                index.apply(&change);
-                changes.push(change);
-            }
-            Notice::Resync => {
-                *index = Index::build(snapshot);
-                full_pass.begin(&CachedSnapshot::new(snapshot).with_index(index), running);
-            }
-        }
-    }
-    let view = CachedSnapshot::new(snapshot).with_index(index);
-    for change in changes {
-        let deleted = change
-            .old
-            .as_ref()
-            .filter(|_| change.new.is_none())
-            .map(|old| old.key());
-        for running in running {
-            // Reconcile a deleted object once more, which cancels its timer.
-            let mut keys = Vec::from_iter(
-                deleted
-                    .as_ref()
-                    .filter(|key| running.queue.0.lock().may_have_timer(key))
-                    .cloned(),
-            );
-            let object = change.new.as_deref().or(change.old.as_deref());
-            isolate(running.controller.name(), object, || {
-                running.controller.wake(&change, &view, &mut keys)
-            });
-            running.wake(keys);
-        }
-    }
-}
-
-impl Handle {
     /// Returns a function that counts what the controllers hold, by the label `kind` of the gauge
     /// `trierarch_live_objects`.
     pub fn live_objects(&self) -> impl Fn() -> Vec<(&'static str, usize)> + Send + Sync + use<> {
-        let all: Vec<_> = self
-            .running
-            .iter()
-            .map(|running| (Arc::clone(&running.controller), running.queue.clone()))
-            .collect();
+        let all = self.controllers.clone();
         move || {
+            let sum = |count: fn(&Gauges) -> usize| all.iter().map(|(_, gauges)| count(gauges)).sum::<usize>();
             vec![
-                (
-                    "controller_timer",
-                    all.iter().map(|(_, queue)| queue.0.lock().timers()).sum(),
-                ),
-                (
-                    "controller_queue_entry",
-                    all.iter().map(|(_, queue)| queue.0.lock().entries()).sum(),
-                ),
+                ("controller_timer", sum(|one| one.queue.lock().timers())),
+                ("controller_queue_entry", sum(|one| one.queue.lock().entries())),
                 (
                     "controller_cache_entry",
-                    all.iter().map(|(controller, _)| controller.remembered()).sum(),
+                    sum(|one| one.remembered.load(Ordering::Relaxed)),
                 ),
             ]
         }
@@ -254,46 +133,24 @@ impl Handle {
 
     /// Returns the source of the Prometheus metrics of the controllers' queues.
     pub fn metrics(&self) -> Arc<trierarch_metrics::Source> {
-        let named = |running: &Running| (running.controller.name(), running.queue.clone());
-        let queues: Vec<_> = self.running.iter().map(named).collect();
+        let all = self.controllers.clone();
         Arc::new(move |scrape| {
-            for (name, queue) in &queues {
-                queue.0.lock().collect(name, scrape);
+            for (factory, gauges) in &all {
+                gauges.queue.lock().collect(factory.name(), scrape);
             }
         })
-    }
-
-    /// Stops all controllers. Writes in flight complete or are rejected by leader fencing, and no new write starts.
-    pub async fn stop(mut self) {
-        if let Some(stop) = self.stop.take()
-            && stop.send(()).is_err()
-        {
-            tracing::debug!("Dispatcher had already stopped");
-        }
-        self.recorders.stop();
-        for Running { runner, .. } in &self.running {
-            if let Err(error) = runner.send(Stop).await {
-                tracing::debug!(error = %error, "Controller had already stopped");
-            }
-        }
-        self.arbiter.stop();
-    }
-}
-
-impl Drop for Handle {
-    fn drop(&mut self) {
-        self.recorders.stop();
-        self.arbiter.stop();
     }
 }
 
 #[cfg(test)]
 mod tests {
     use serde_json::json;
+    use trierarch_api::ObjectKey;
 
     use super::*;
     use crate::fake::FakeCluster;
     use crate::resources::{CONFIG_MAPS, DEPLOYMENTS, ENDPOINT_SLICES, EVENTS, PODS, SERVICE_ACCOUNTS};
+    use crate::runner::Controller;
 
     /// Waits until `condition` returns true, checking after each change.
     async fn wait_until(cluster: &FakeCluster, what: &str, condition: impl Fn(&FakeCluster) -> bool) {

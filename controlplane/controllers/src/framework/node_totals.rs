@@ -8,9 +8,9 @@ use trierarch_api::{Object, Snapshot};
 
 use crate::departure::applied_revision;
 use crate::endpoint_slice::{NodeWeight, ZoneWeights};
+use crate::framework::panics::isolate;
 use crate::node_facts::NodeFacts;
 use crate::resources::{LEASES, NODES};
-use crate::runner::isolate;
 use crate::scale_to_zero::reports::{LEASE_NAMESPACE, NodeReport, ReportCounts, report};
 
 #[derive(Default)]

@@ -1,30 +1,32 @@
 //! The reconcile loop that runs each controller: takes a key from the queue, gets a plan from the controller, performs
 //! it, and retries with backoff.
 
-use std::collections::{HashMap, HashSet};
+use std::cell::RefCell;
+use std::collections::HashMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{
-    Actor, ActorContext, ActorFutureExt, Addr, AsyncContext, Context as ActorShell, Handler, Message, SpawnHandle,
+    Actor, ActorFutureExt, AsyncContext, Context as ActorShell, Handler, Message, SpawnHandle, StreamHandler,
     WrapFuture,
 };
 use jiff::Timestamp;
-use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc};
-use trierarch_api::snapshot::Change;
-use trierarch_api::{Object, ObjectKey, Snapshot};
+use tracing::Instrument as _;
+use trierarch_api::ObjectKey;
+use trierarch_supervision::{Scope, hold_restart, panic_text};
 
+pub use super::controller::{Context, Controller};
+use super::decision::{Decision, Delivery, FollowUp};
+use super::full_pass;
+use super::panics::Panics;
+use super::slot::{ContinueFullPass, ControllerCell, Kick, Running, Shared, Slot};
 use crate::action::Plan;
 use crate::cached_snapshot::CachedSnapshot;
-use crate::clock::Clock;
-use crate::cluster::Cluster;
 use crate::events::Recorder;
-use crate::index::Index;
 use crate::perform::{Failure, Outcome, perform};
 use crate::throttle::Throttle;
-use crate::work_queue::WorkQueue;
 
 /// The capacity of the actor's mailbox. A [`Kick`] carries no data, so one pending message is enough.
 const MAILBOX_CAPACITY: usize = 4;
@@ -35,71 +37,10 @@ const FULL_PASS_IN_FLIGHT_MAX: usize = 16;
 /// How long a controller reconciles before it yields the thread to the dispatcher and the other controllers.
 const TIME_SLICE: Duration = Duration::from_millis(5);
 
-/// The inputs of a reconciliation.
-pub struct Context<'a> {
-    /// All objects at one revision.
-    pub view: &'a dyn Snapshot,
-    /// The current time.
-    pub now: Timestamp,
-    /// The failure of the last plan for this key, if it failed.
-    pub failure: Option<&'a Failure>,
-}
-
-impl Context<'_> {
-    pub(crate) fn get(&self, key: &ObjectKey) -> Option<Arc<Object>> {
-        self.view.get(&key.resource, &key.namespace, &key.name)
-    }
-}
-
-/// A controller, which lists its keys, maps changes to keys, and computes a plan for one key.
-pub trait Controller: Send + Sync + 'static {
-    /// Returns the controller's name, as Kubernetes uses it in Events.
-    fn name(&self) -> &'static str;
-    /// Returns the keys of all objects that this controller reconciles, for the initial sync and for resyncs.
-    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey>;
-    /// Returns whether [`Controller::all`] visits a great many objects, such as all pods. It is then called on another
-    /// thread while the controller already handles changes, so it must have no side effects.
-    fn scans_for_keys(&self) -> bool {
-        false
-    }
-    /// Maps a change to the objects that it may affect, and appends their keys to `keys`. The caller queues them for
-    /// reconciliation. An extra key only costs time, but a missing key is a bug.
-    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>);
-    /// Reconciles the object with this key: computes the writes that it needs and returns them as a plan, which the
-    /// caller executes. It has no side effects, except on the controller's own record of earlier observations.
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan;
-    /// Returns a channel of keys to reconcile because of events outside the API. It is called once, before the first
-    /// reconciliation.
-    fn alarms(&self) -> Option<mpsc::UnboundedReceiver<ObjectKey>> {
-        None
-    }
-    /// Returns how many entries the controller keeps about objects between decisions, for the gauge
-    /// `trierarch_live_objects`.
-    fn remembered(&self) -> usize {
-        0
-    }
-}
-
-/// The queue that the dispatcher fills and the runner empties.
-#[derive(Clone, Default)]
-pub(crate) struct SharedQueue(pub(crate) Arc<Mutex<WorkQueue>>);
-
-/// Wakes the runner. The dispatcher sends it after adding keys to the queue. At most [`MAILBOX_CAPACITY`] messages are
-/// pending.
+/// Sent once by each job that the controller has started.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct Kick;
-
-/// Lets the runner reconcile keys of the [full pass](super::full_pass) for this long. The result is false if the runner
-/// could not start any. At most one such message is pending for all runners together.
-#[derive(Message)]
-#[rtype(result = "bool")]
-pub(crate) struct ContinueFullPass(pub(crate) Duration);
-
-/// Sent by the manager when leadership ends.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct Stop;
+struct JobEnded(Delivery);
 
 /// Why a key is reconciled.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -109,57 +50,53 @@ enum Cause {
 }
 
 /// The actor of one controller.
-pub(crate) struct Runner {
-    controller: Arc<dyn Controller>,
-    cluster: Arc<dyn Cluster>,
-    clock: Clock,
+pub(super) struct Runner {
+    controller: ControllerCell,
+    slot: Rc<Slot>,
+    shared: Rc<Shared>,
     recorder: Recorder,
-    queue: SharedQueue,
-    index: Arc<Mutex<Index>>,
+    scope: Scope,
+    panics: Panics,
     is_yielding: bool,
     failures: HashMap<ObjectKey, Failure>,
     throttle: Throttle,
     in_flight: usize,
     full_pass_in_flight: usize,
-    /// Notified when the full pass may be able to continue.
-    full_pass: Arc<Notify>,
     timer: Option<(Timestamp, SpawnHandle)>,
 }
 
 impl Runner {
-    pub(crate) fn new(
-        controller: Arc<dyn Controller>,
-        cluster: Arc<dyn Cluster>,
-        clock: Clock,
-        recorder: Recorder,
-        queue: SharedQueue,
-        index: Arc<Mutex<Index>>,
-        full_pass: Arc<Notify>,
-    ) -> Self {
+    pub(super) fn new(slot: Rc<Slot>, shared: Rc<Shared>, recorder: Recorder, scope: Scope) -> Self {
         Self {
-            controller,
-            cluster,
-            clock,
+            controller: Rc::new(RefCell::new(slot.factory.create())),
+            slot,
+            shared,
             recorder,
-            queue,
-            index,
+            scope,
+            panics: Panics::default(),
             is_yielding: false,
             failures: HashMap::new(),
             throttle: Throttle::default(),
             in_flight: 0,
             full_pass_in_flight: 0,
-            full_pass,
             timer: None,
         }
     }
 
     fn drive(&mut self, ctx: &mut ActorShell<Self>) {
-        if self.is_yielding {
+        if self.is_yielding || !self.shared.is_dispatching.get() {
             return;
         }
-        let slice_end = (self.clock)() + TIME_SLICE;
+
+        self.reconcile_ready_keys(ctx);
+        self.slot.count_remembered();
+        self.scope.succeeded();
+    }
+
+    fn reconcile_ready_keys(&mut self, ctx: &mut ActorShell<Self>) {
+        let slice_end = self.slot.now() + TIME_SLICE;
         while self.in_flight < IN_FLIGHT_MAX {
-            let now = (self.clock)();
+            let now = self.slot.now();
             if now > slice_end {
                 self.is_yielding = true;
                 ctx.run_later(Duration::ZERO, |runner, ctx| {
@@ -168,7 +105,7 @@ impl Runner {
                 });
                 return;
             }
-            let Some(key) = self.queue.0.lock().take(now) else {
+            let Some(key) = self.slot.queue().take(now) else {
                 break;
             };
             self.reconcile(key, Cause::ChangeOrTimer, now, ctx);
@@ -181,15 +118,25 @@ impl Runner {
     }
 
     fn reconcile(&mut self, key: ObjectKey, cause: Cause, now: Timestamp, ctx: &mut ActorShell<Self>) {
-        let index = Arc::clone(&self.index);
-        let (snapshot, index) = (self.cluster.snapshot(), index.lock());
+        let _span = tracing::debug_span!("reconcile", namespace = key.namespace, name = key.name).entered();
+        let shared = Rc::clone(&self.shared);
+        let snapshot = shared.cluster.snapshot();
+        let index = shared.index.borrow();
         let view = CachedSnapshot::new(&*snapshot).with_index(&index);
         let context = Context {
             view: &view,
             now,
             failure: self.failures.get(&key),
         };
-        match catch_unwind(AssertUnwindSafe(|| self.controller.decide(&key, &context))) {
+
+        let decided = catch_unwind(AssertUnwindSafe(|| self.controller.borrow_mut().decide(&key, &context)));
+        // The controller has noted its jobs as started, so they start even if the plan is discarded.
+        let planned = decided.map(|Decision { plan, follow_ups }| {
+            self.follow_up(follow_ups, ctx);
+            plan
+        });
+
+        match planned {
             // The plan takes an object that cannot be read for deleted. The reader has reported that object.
             Ok(_) if snapshot.has_failed_read() => self.retry_later(key, now),
             Ok(plan) => {
@@ -197,21 +144,41 @@ impl Runner {
                     self.cancel_timer_if_deleted(&key, &context);
                 }
                 let throttled_until = match cause {
-                    Cause::ChangeOrTimer => self.throttle.record(now, (self.clock)()),
+                    Cause::ChangeOrTimer => self.throttle.record(now, self.slot.now()),
                     // The full pass would use up the budget, and every changed key would then be delayed.
                     Cause::FullPass => None,
                 };
                 self.start(key, plan, cause, throttled_until, ctx);
             }
-            Err(panic) => {
-                tracing::error!(
-                    controller = self.controller.name(),
-                    namespace = key.namespace,
-                    name = key.name,
-                    error = panic_text(&*panic),
-                    "Reconciliation panicked"
-                );
-                self.retry_later(key, now);
+            Err(panic) => self.retry_after_panic(key, panic_text(&*panic)),
+        }
+    }
+
+    fn retry_after_panic(&mut self, key: ObjectKey, error: &str) {
+        tracing::error!(
+            controller = self.slot.factory.name(),
+            namespace = key.namespace,
+            name = key.name,
+            error,
+            "Reconciliation panicked"
+        );
+        self.panics.record(&key, error, &self.scope);
+        self.retry_later(key, self.slot.now());
+    }
+
+    fn follow_up(&self, follow_ups: Vec<FollowUp>, ctx: &ActorShell<Self>) {
+        for follow_up in follow_ups {
+            match follow_up {
+                FollowUp::Reconcile(key) => self.slot.wake(vec![key]),
+                FollowUp::Start(job) => {
+                    let runner = ctx.address();
+                    let running = job.run(self.recorder.clone(), self.scope.clone());
+                    spawn_holding_restart(async move {
+                        if let Some(delivery) = running.await {
+                            let _the_runner_may_have_ended = runner.send(JobEnded(delivery)).await;
+                        }
+                    });
+                }
             }
         }
     }
@@ -224,14 +191,14 @@ impl Runner {
     }
 
     fn retry_later(&self, key: ObjectKey, now: Timestamp) {
-        let mut queue = self.queue.0.lock();
+        let mut queue = self.slot.queue();
         queue.add_backed_off(key.clone(), now);
         queue.done(&key);
     }
 
     /// Cancels the timer of a deleted object. The timer could otherwise remain for days.
     fn cancel_timer_if_deleted(&self, key: &ObjectKey, context: &Context<'_>) {
-        let mut queue = self.queue.0.lock();
+        let mut queue = self.slot.queue();
         if queue.is_delayed(key) && context.get(key).is_none() {
             queue.cancel(key);
         }
@@ -251,7 +218,7 @@ impl Runner {
             return self.release(key, throttled_until, ctx);
         }
         tracing::debug!(
-            controller = self.controller.name(),
+            controller = self.slot.factory.name(),
             namespace = key.namespace,
             name = key.name,
             actions = plan.actions.len(),
@@ -259,22 +226,32 @@ impl Runner {
             "Performing a plan"
         );
         *self.in_flight_for(cause) += 1;
-        let (cluster, recorder) = (Arc::clone(&self.cluster), self.recorder.clone());
-        let work = async move { perform(&cluster, &recorder, plan).await };
+
+        // A cancelled write could still be committed after the next runner has planned it again.
+        let cluster = Arc::clone(&self.shared.cluster);
+        let recorder = self.recorder.clone();
+        let work = spawn_holding_restart(async move { perform(&cluster, &recorder, plan).await });
         ctx.spawn(work.into_actor(self).map(move |outcome, runner, ctx| {
             *runner.in_flight_for(cause) -= 1;
             if cause == Cause::FullPass {
-                runner.full_pass.notify_one();
+                runner.shared.full_pass.send_replace(());
             }
-            runner.finish(&key, requeue_after, outcome);
-            runner.release(key, throttled_until, ctx);
+            match outcome {
+                Ok(outcome) => {
+                    runner.finish(&key, requeue_after, outcome);
+                    runner.release(key, throttled_until, ctx);
+                }
+                Err(error) => runner.retry_after_panic(key, &error.to_string()),
+            }
             runner.drive(ctx);
         }));
     }
 
     fn finish(&mut self, key: &ObjectKey, requeue_after: Option<Duration>, outcome: Outcome) {
-        let now = (self.clock)();
-        let mut queue = self.queue.0.lock();
+        self.panics.forget(key, &self.scope);
+
+        let now = self.slot.now();
+        let mut queue = self.slot.queue();
         match outcome {
             Outcome::Done | Outcome::Pointless => {
                 queue.succeeded(key);
@@ -283,13 +260,14 @@ impl Runner {
             Outcome::Stale => queue.add_backed_off(key.clone(), now),
             Outcome::Failed(failure) => {
                 tracing::warn!(
-                    controller = self.controller.name(),
+                    controller = self.slot.factory.name(),
                     namespace = key.namespace,
                     name = key.name,
                     attempt = queue.failures(key),
                     error = failure.message,
                     "Plan failed and will be retried"
                 );
+                self.scope.note_error(&failure.message);
                 self.failures.insert(key.clone(), failure);
                 queue.add_backed_off(key.clone(), now);
             }
@@ -299,18 +277,19 @@ impl Runner {
 
     /// Allows a key to be taken from the queue again, after its throttling delay if it has one.
     fn release(&self, key: ObjectKey, throttled_until: Option<Timestamp>, ctx: &mut ActorShell<Self>) {
-        let remaining = throttled_until.and_then(|until| Duration::try_from(until.duration_since((self.clock)())).ok());
+        let remaining =
+            throttled_until.and_then(|until| Duration::try_from(until.duration_since(self.slot.now())).ok());
         let Some(delay) = remaining else {
-            return self.queue.0.lock().done(&key);
+            return self.slot.queue().done(&key);
         };
         ctx.run_later(delay, move |runner, ctx| {
-            runner.queue.0.lock().done(&key);
+            runner.slot.queue().done(&key);
             runner.drive(ctx);
         });
     }
 
     fn set_timer(&mut self, ctx: &mut ActorShell<Self>) {
-        let Some(due) = self.queue.0.lock().next_due() else {
+        let Some(due) = self.slot.queue().next_due() else {
             return;
         };
         if let Some((timer_due, handle)) = &self.timer {
@@ -319,7 +298,7 @@ impl Runner {
             }
             ctx.cancel_future(*handle);
         }
-        let now = (self.clock)();
+        let now = self.slot.now();
         let delay = Duration::try_from(due.duration_since(now))
             .unwrap_or_default()
             .max(Duration::from_millis(1));
@@ -331,12 +310,38 @@ impl Runner {
     }
 }
 
+/// Starts work that outlives a crash of the runner. The next runner waits for its end.
+fn spawn_holding_restart<T: 'static>(work: impl Future<Output = T> + 'static) -> tokio::task::JoinHandle<T> {
+    let hold = hold_restart();
+    actix::spawn(futures::FutureExt::inspect(work, move |_| drop(hold)).in_current_span())
+}
+
 impl Actor for Runner {
     type Context = ActorShell<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.set_mailbox_capacity(MAILBOX_CAPACITY);
-        self.drive(ctx);
+        let gauges = Arc::clone(&self.slot.gauges);
+        self.scope.measure_queue(move || gauges.queue.lock().ready_len());
+
+        if let Some(mut alarms) = self.controller.borrow().alarms() {
+            ctx.add_stream(futures::stream::poll_fn(move |task| alarms.poll_recv(task)));
+        }
+        self.slot.occupy(Running {
+            controller: Rc::clone(&self.controller),
+            kicks: ctx.address().recipient(),
+            turns: ctx.address().recipient(),
+        });
+
+        // Otherwise the dispatcher does this when it starts.
+        if self.shared.is_dispatching.get() {
+            self.slot.resume();
+            full_pass::begin(
+                &self.shared,
+                &*self.shared.cluster.snapshot(),
+                std::slice::from_ref(&self.slot),
+            );
+        }
     }
 }
 
@@ -352,14 +357,19 @@ impl Handler<ContinueFullPass> for Runner {
     type Result = bool;
 
     fn handle(&mut self, ContinueFullPass(slice): ContinueFullPass, ctx: &mut Self::Context) -> bool {
-        let (mut now, mut has_progressed) = ((self.clock)(), false);
+        if !self.shared.is_dispatching.get() {
+            return false;
+        }
+
+        let mut now = self.slot.now();
+        let mut has_progressed = false;
         let slice_end = now + slice;
         while now < slice_end && self.full_pass_in_flight < FULL_PASS_IN_FLIGHT_MAX {
-            let Some(key) = self.queue.0.lock().take_from_backlog(now) else {
+            let Some(key) = self.slot.queue().take_from_backlog(now) else {
                 break;
             };
             self.reconcile(key, Cause::FullPass, now, ctx);
-            (now, has_progressed) = ((self.clock)(), true);
+            (now, has_progressed) = (self.slot.now(), true);
         }
         // The plans may have asked for timers.
         self.drive(ctx);
@@ -367,82 +377,27 @@ impl Handler<ContinueFullPass> for Runner {
     }
 }
 
-impl Handler<Stop> for Runner {
+impl Handler<JobEnded> for Runner {
     type Result = ();
 
-    fn handle(&mut self, _: Stop, ctx: &mut Self::Context) {
-        ctx.stop();
+    fn handle(&mut self, JobEnded(deliver): JobEnded, ctx: &mut Self::Context) {
+        let follow_ups = deliver(&mut **self.controller.borrow_mut());
+        self.follow_up(follow_ups, ctx);
+        self.drive(ctx);
     }
 }
 
-/// Runs a step of the dispatcher, which all controllers share, and logs its panic instead of passing it on.
-pub(crate) fn isolate(controller: &str, object: Option<&Object>, step: impl FnOnce()) {
-    if let Err(panic) = catch_unwind(AssertUnwindSafe(step)) {
-        tracing::error!(
-            controller,
-            kind = object.map(|object| &*object.kind.kind),
-            namespace = object.map(|object| &*object.namespace),
-            name = object.map(|object| &*object.name),
-            error = panic_text(&*panic),
-            "Finding the objects to reconcile panicked"
-        );
-    }
-}
-
-fn panic_text(panic: &(dyn std::any::Any + Send)) -> &str {
-    let owned = panic.downcast_ref::<String>().map(String::as_str);
-    owned.or_else(|| panic.downcast_ref().copied()).unwrap_or("unknown")
-}
-
-/// The dispatcher's handle to a running controller.
-#[derive(Clone)]
-pub(crate) struct Running {
-    pub(crate) controller: Arc<dyn Controller>,
-    pub(crate) queue: SharedQueue,
-    pub(crate) runner: Addr<Runner>,
-    pub(crate) clock: Clock,
-}
-
-impl Running {
-    /// Queues keys and wakes the runner. If the mailbox is full, a [`Kick`] is already pending.
-    pub(crate) fn wake(&self, keys: Vec<ObjectKey>) {
-        if keys.is_empty() {
-            return;
-        }
-        {
-            let now = (self.clock)();
-            let mut queue = self.queue.0.lock();
-            for key in keys {
-                queue.add_since(key, Some(now));
-            }
-        }
-        self.kick();
+/// Receives the controller's [alarms](Controller::alarms).
+impl StreamHandler<ObjectKey> for Runner {
+    fn handle(&mut self, key: ObjectKey, _: &mut Self::Context) {
+        self.slot.wake(vec![key]);
     }
 
-    /// Queues keys for the full pass: first those that the `recent` changes affect, and then all others unless finding
-    /// them needs a scan.
-    pub(crate) fn resync(&self, view: &dyn Snapshot, recent: &[Change]) {
-        let (name, mut affected, mut all) = (self.controller.name(), Vec::new(), Vec::new());
-        let (mut keys, mut seen) = (Vec::new(), HashSet::new());
-        for change in recent {
-            isolate(name, change.new.as_deref(), || {
-                self.controller.wake(change, view, &mut affected)
-            });
-            keys.extend(affected.drain(..).filter(|key| seen.insert(key.clone())));
-        }
-        if !self.controller.scans_for_keys() {
-            isolate(name, None, || all = self.controller.all(view));
-        }
-        keys.extend(all.into_iter().filter(|key| !seen.contains(key)));
-        let mut queue = self.queue.0.lock();
-        // The deletions of these objects may be among the dropped changes.
-        keys.extend(queue.keys_with_timers());
-        queue.add_to_backlog(keys);
-    }
+    fn finished(&mut self, _: &mut Self::Context) {}
+}
 
-    fn kick(&self) {
-        if let Err(error) = self.runner.try_send(Kick) {
-            tracing::trace!(controller = self.controller.name(), error = %error, "Skipped waking the runner because its mailbox is full or closed");
-        }
+impl Drop for Runner {
+    fn drop(&mut self) {
+        self.slot.vacate();
     }
 }

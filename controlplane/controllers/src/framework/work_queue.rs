@@ -124,6 +124,11 @@ impl WorkQueue {
         }
     }
 
+    /// Returns the number of keys that can be taken now.
+    pub(crate) fn ready_len(&self) -> usize {
+        self.ready.len() + self.backlog.len()
+    }
+
     /// Returns the number of timers.
     pub(crate) fn timers(&self) -> usize {
         self.due.len()

@@ -8,42 +8,38 @@ mod tests;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 pub use plan::{Dependent, Owned, OwnerState, plan};
 use trierarch_api::object::OwnerReference;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{GroupResource, IndexTerm, Kind, Object, ObjectKey, Registry, Snapshot, Uid, Verb};
 
-use crate::action::Plan;
+pub use crate::deprecated::garbage_collector::*;
 use crate::extension_objects::{ExtensionObjects, Listing};
+use crate::framework::decision::Decision;
+use crate::framework::reconciler::Reconciler;
 use crate::resources::EVENTS;
-use crate::runner::{Context, Controller};
+use crate::runner::Context;
 
 const DELETED_OWNERS_MAX: usize = 5000;
 pub(crate) const FOREGROUND: &str = "foregroundDeletion";
 pub(crate) const ORPHAN: &str = "orphan";
 
 /// The garbage collector. Its keys are objects of any kind.
-pub struct GarbageCollector {
+pub(crate) struct Collector {
     registry: Arc<Registry>,
     extensions: Arc<ExtensionObjects>,
     /// The UIDs of the most recently deleted owners that still had dependents.
-    deleted_owners: Mutex<VecDeque<Uid>>,
+    deleted_owners: VecDeque<Uid>,
 }
 
-impl GarbageCollector {
-    /// Creates a garbage collector for all resource types in the registry.
-    pub fn new(registry: Arc<Registry>) -> Self {
+impl Collector {
+    /// Creates a garbage collector for all resource types in the registry, and for those of extension API servers.
+    pub(crate) fn new(registry: Arc<Registry>, extensions: Arc<ExtensionObjects>) -> Self {
         Self {
             registry,
-            extensions: Arc::default(),
-            deleted_owners: Mutex::default(),
+            extensions,
+            deleted_owners: VecDeque::new(),
         }
-    }
-
-    /// Includes the objects of extension API servers.
-    pub(crate) fn with_extensions(self, extensions: Arc<ExtensionObjects>) -> Self {
-        Self { extensions, ..self }
     }
 
     /// Returns the resource types whose objects can be collected.
@@ -106,7 +102,7 @@ impl GarbageCollector {
         let Some(kind) = self.owner_kind(owner).or_else(listed_kind) else {
             // The owner's kind is unknown, so assume that the owner exists, unless its deletion was observed before its
             // CRD was removed.
-            return if self.deleted_owners.lock().contains(&owner.uid) {
+            return if self.deleted_owners.contains(&owner.uid) {
                 OwnerState::Absent
             } else {
                 OwnerState::Solid
@@ -160,7 +156,7 @@ fn depends_on(listing: &Listing, object: &Object) -> bool {
             .any(|owner| listing.owner_kind(owner).is_some())
 }
 
-impl Controller for GarbageCollector {
+impl Reconciler for Collector {
     fn name(&self) -> &'static str {
         "garbage-collector-controller"
     }
@@ -169,7 +165,7 @@ impl Controller for GarbageCollector {
         true
     }
 
-    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+    fn all(&mut self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         let objects = self
             .resources()
             .into_iter()
@@ -180,7 +176,7 @@ impl Controller for GarbageCollector {
             .collect()
     }
 
-    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&mut self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         let (old, new) = (change.old.as_ref(), change.new.as_ref());
         if let Some(new) = new {
             let owners_changed = old.is_none_or(|old| old.owner_references != new.owner_references);
@@ -198,7 +194,7 @@ impl Controller for GarbageCollector {
             if was_deleted {
                 let dependents = self.dependents(&old.uid, view);
                 if !dependents.is_empty() {
-                    let mut deleted_owners = self.deleted_owners.lock();
+                    let deleted_owners = &mut self.deleted_owners;
                     deleted_owners.push_front(old.uid.clone());
                     deleted_owners.truncate(DELETED_OWNERS_MAX);
                 }
@@ -218,7 +214,7 @@ impl Controller for GarbageCollector {
         Some(self.extensions.alarms())
     }
 
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+    fn decide(&mut self, key: &ObjectKey, context: &Context<'_>) -> Decision {
         let listing = self.extensions.listing().filter(|listing| listing.may_have_objects());
         // The objects of a failing server are outdated. Each round queues them again.
         let listed = || {
@@ -226,7 +222,7 @@ impl Controller for GarbageCollector {
             listing.get(key).filter(|object| listing.is_current(&object.kind))
         };
         let Some(object) = context.get(key).or_else(listed) else {
-            return Plan::nothing();
+            return Decision::default();
         };
         let owners: Vec<_> = object
             .owner_references
@@ -266,9 +262,9 @@ impl Controller for GarbageCollector {
             self.extensions.wake_after(&listing, key.clone());
             if !plan.is_empty() && !listing.is_newer_than(&owned.object, context.view) {
                 self.extensions.request_round();
-                return Plan::nothing();
+                return Decision::default();
             }
         }
-        plan
+        plan.into()
     }
 }

@@ -6,6 +6,7 @@ use super::*;
 use crate::cluster::{Cluster, DeleteOptions, Propagation};
 use crate::fake::FakeCluster;
 use crate::resources::{CONFIG_MAPS, PODS, REPLICA_SETS};
+use crate::runner::Controller as _;
 
 struct World {
     cluster: Arc<FakeCluster>,

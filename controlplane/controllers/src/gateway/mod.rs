@@ -11,8 +11,6 @@ mod tests;
 use std::time::Duration;
 
 use jiff::{SignedDuration, Timestamp};
-use parking_lot::Mutex;
-use tokio::sync::mpsc;
 use trierarch_api::custom::DEFINITIONS;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{Object, ObjectKey, Snapshot};
@@ -21,8 +19,10 @@ use trierarch_gateway::{GATEWAY_CLASSES, GATEWAYS, GROUP, RESOURCES};
 use self::plan::{CLASS_DEFINITION, Pass, SECRETS, Write, is_same_generation};
 use crate::action::Plan;
 use crate::clock::Clock;
+use crate::framework::decision::{Decision, FollowUp};
+use crate::framework::reconciler::Reconciler;
 use crate::resources::{CONFIG_MAPS, ENDPOINT_SLICES, NAMESPACES, SERVICES};
-use crate::runner::{Context, Controller};
+use crate::runner::Context;
 
 /// All controllers share a thread, so a pass is followed by a pause of this many times its duration.
 const PAUSE_FACTOR: i32 = 10;
@@ -31,14 +31,13 @@ const PAUSE_MAX: SignedDuration = SignedDuration::from_secs(5);
 pub(crate) struct Gateways {
     /// Measures the duration of a pass.
     clock: Clock,
-    state: Mutex<State>,
+    state: State,
 }
 
 #[derive(Default)]
 struct State {
     pass: Pass,
     paused_until: Timestamp,
-    write_queue: Option<mpsc::UnboundedSender<ObjectKey>>,
 }
 
 /// Returns the key under which all objects are resolved.
@@ -50,36 +49,35 @@ impl Gateways {
     pub(crate) fn new(clock: Clock) -> Self {
         Self {
             clock,
-            state: Mutex::default(),
+            state: State::default(),
         }
     }
 
-    fn run_pass(&self, context: &Context<'_>) -> Plan {
-        let mut state = self.state.lock();
+    fn run_pass(&mut self, context: &Context<'_>) -> Decision {
+        let state = &mut self.state;
         let pause = state.paused_until.duration_since(context.now);
         // The pause appears longer than the maximum if the clock was set back.
         if pause.is_positive() && pause <= PAUSE_MAX {
             return Plan {
                 requeue_after: Duration::try_from(pause).ok(),
                 ..Plan::nothing()
-            };
+            }
+            .into();
         }
         let started_at = (self.clock)();
         state.pass = Pass::run(context.view, context.now);
         let elapsed = (self.clock)().duration_since(started_at);
         state.paused_until = context.now + elapsed + (elapsed * PAUSE_FACTOR).min(PAUSE_MAX);
-        if let Some(queue) = &state.write_queue {
-            for key in state.pass.writes.keys() {
-                // The receiver is closed only when the controllers stop.
-                queue.send(key.clone()).ok();
-            }
+
+        Decision {
+            plan: Plan::nothing(),
+            follow_ups: state.pass.writes.keys().cloned().map(FollowUp::Reconcile).collect(),
         }
-        Plan::nothing()
     }
 
     /// Returns whether a change of a Gateway API object can change the result of a pass.
-    fn affects_resolution(&self, change: &Change, key: &ObjectKey) -> bool {
-        let pass = &mut self.state.lock().pass;
+    fn affects_resolution(&mut self, change: &Change, key: &ObjectKey) -> bool {
+        let pass = &mut self.state.pass;
         if let (Some(old), Some(new)) = (&change.old, &change.new)
             && is_same_generation(old, new)
         {
@@ -96,7 +94,7 @@ impl Gateways {
 
     /// Returns whether a backend has gained or lost an EndpointSlice. The type of a slice's addresses cannot change.
     fn affects_address_types(&self, change: &Change) -> bool {
-        let references = &self.state.lock().pass.references;
+        let references = &self.state.pass.references;
         if references.is_empty() {
             return false;
         }
@@ -112,7 +110,7 @@ impl Gateways {
 
     /// Returns whether a change of a built-in object can change the result of a pass.
     fn affects_references(&self, change: &Change, object: &Object) -> bool {
-        let references = &self.state.lock().pass.references;
+        let references = &self.state.pass.references;
         if references.is_empty() || !references.contains(&object.key()) {
             return false;
         }
@@ -127,16 +125,16 @@ impl Gateways {
     }
 }
 
-impl Controller for Gateways {
+impl Reconciler for Gateways {
     fn name(&self) -> &'static str {
         "gateway-controller"
     }
 
-    fn all(&self, _: &dyn Snapshot) -> Vec<ObjectKey> {
+    fn all(&mut self, _: &dyn Snapshot) -> Vec<ObjectKey> {
         vec![pass_key()]
     }
 
-    fn wake(&self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&mut self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         let Some(object) = change.new.as_ref().or(change.old.as_ref()) else {
             return;
         };
@@ -154,23 +152,20 @@ impl Controller for Gateways {
         keys.extend(is_relevant.then(pass_key));
     }
 
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+    fn decide(&mut self, key: &ObjectKey, context: &Context<'_>) -> Decision {
         if key.resource == DEFINITIONS {
             return self.run_pass(context);
         }
-        let state = self.state.lock();
+        let state = &self.state;
         let write = state.pass.writes.get(key);
-        write.and_then(|write| write.plan(key, context)).unwrap_or_default()
-    }
-
-    fn alarms(&self) -> Option<mpsc::UnboundedReceiver<ObjectKey>> {
-        let (sender, receiver) = mpsc::unbounded_channel();
-        self.state.lock().write_queue = Some(sender);
-        Some(receiver)
+        write
+            .and_then(|write| write.plan(key, context))
+            .unwrap_or_default()
+            .into()
     }
 
     fn remembered(&self) -> usize {
-        let pass = &self.state.lock().pass;
+        let pass = &self.state.pass;
         pass.writes.len() + pass.references.len()
     }
 }

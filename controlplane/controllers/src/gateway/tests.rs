@@ -3,23 +3,29 @@
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use tokio::sync::mpsc;
 use trierarch_api::Kind;
 use trierarch_gateway::{CLASS_NAME, service_name};
 
 use super::*;
 use crate::cluster::{Cluster, Notice};
 use crate::fake::FakeCluster;
+use crate::framework::locked::Locked;
+use crate::runner::Controller as _;
 
 struct Fixture {
     cluster: Arc<FakeCluster>,
-    controller: Gateways,
+    controller: Locked,
     changes: mpsc::Receiver<Notice>,
     writes: mpsc::UnboundedReceiver<ObjectKey>,
 }
 
 impl Fixture {
     fn new() -> Self {
-        let (cluster, controller) = (FakeCluster::new(), Gateways::new(Arc::new(Timestamp::default)));
+        let (cluster, controller) = (
+            FakeCluster::new(),
+            Locked::new(Gateways::new(Arc::new(Timestamp::default))),
+        );
         for kind in [
             Kind::cluster(GROUP, "v1", "GatewayClass", "gatewayclasses", "gatewayclass"),
             Kind::namespaced(GROUP, "v1", "Gateway", "gateways", "gateway"),

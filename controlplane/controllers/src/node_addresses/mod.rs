@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use serde_json::{Value, json};
 use trierarch_api::address_range::{EXCLUDED_LABEL, awaits_address, families};
 use trierarch_api::ingress::{self, Assignment, HostClaims, INGRESSES, Refused};
@@ -23,10 +22,12 @@ use self::verdicts::{Claimed, Verdicts};
 use crate::action::{Action, Plan, Report};
 use crate::endpoint_slice::SERVICE_NAME;
 use crate::floating_addresses::{ingress_addresses, ingress_key, range_key};
+use crate::framework::decision::Decision;
+use crate::framework::reconciler::Reconciler;
 use crate::index::{self, Tag};
 use crate::pod_facts::is_ready;
 use crate::resources::{ENDPOINT_SLICES, NAMESPACES, NODES, SERVICES};
-use crate::runner::{Context, Controller};
+use crate::runner::Context;
 use crate::{conditions, keys};
 
 /// The reason of the condition of a Service that holds its ports but has no address. Agents keep serving such a Gateway.
@@ -37,7 +38,7 @@ const RESTRICTIONS_REPORTED_MAX: usize = 8;
 
 /// The controller that assigns node addresses. Its keys are the Services and Ingresses that request them.
 #[derive(Default)]
-pub(crate) struct NodeAddresses(Mutex<Verdicts>);
+pub(crate) struct NodeAddresses(Verdicts);
 
 /// Returns the internal addresses of a node, if it can receive traffic.
 fn addresses(node: &Object) -> Option<Vec<IpAddr>> {
@@ -166,17 +167,17 @@ fn rivals(changed: &ObjectKey, versions: &[&Claimed], view: &dyn Snapshot) -> Ve
         .collect()
 }
 
-impl Controller for NodeAddresses {
+impl Reconciler for NodeAddresses {
     fn name(&self) -> &'static str {
         "service-controller"
     }
 
-    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
-        self.0.lock().invalidate(view.revision());
+    fn all(&mut self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+        self.0.invalidate(view.revision());
         requester_keys(view)
     }
 
-    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&mut self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         let (old, new) = (change.old.as_deref(), change.new.as_deref());
         if change.resource == NODES && old.and_then(addresses) != new.and_then(addresses) {
             keys.extend(requester_keys(view));
@@ -197,7 +198,7 @@ impl Controller for NodeAddresses {
             let [before, after] =
                 [old, new].map(|version| version.map(Claimed::of).filter(|all| !all.ports.is_empty()));
             if before != after {
-                self.0.lock().invalidate(change.revision);
+                self.0.invalidate(change.revision);
                 keys.extend(rivals(&key, &Vec::from_iter(before.iter().chain(&after)), view));
             }
             if key == range_key() || key == ingress_key() {
@@ -208,20 +209,20 @@ impl Controller for NodeAddresses {
     }
 
     fn remembered(&self) -> usize {
-        self.0.lock().len()
+        self.0.len()
     }
 
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+    fn decide(&mut self, key: &ObjectKey, context: &Context<'_>) -> Decision {
         let Some(object) = context.get(key) else {
-            return Plan::nothing();
+            return Decision::default();
         };
         if !PortRequest::of(&object).is_active {
-            return Plan::from(Vec::from_iter(missing_class(&object, context.view)));
+            return Plan::from(Vec::from_iter(missing_class(&object, context.view))).into();
         }
         if key.resource == SERVICES && awaits_address(&object.value(), context.view) {
-            return Plan::nothing();
+            return Decision::default();
         }
-        let verdict = self.0.lock().get(&object, context.view);
+        let verdict = self.0.get(&object, context.view);
         let (value, conflict) = (object.value(), verdict.port_conflict);
         let restrictions = if key.resource == INGRESSES {
             ingress::restrictions(&value)
@@ -270,6 +271,6 @@ impl Controller for NodeAddresses {
             }
             plan.status = crate::action::StatusWrite::with(&object, status);
         }
-        plan
+        plan.into()
     }
 }

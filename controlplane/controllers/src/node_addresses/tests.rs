@@ -4,11 +4,13 @@ use trierarch_api::claims;
 
 use super::*;
 use crate::fake::{CountingView, FakeCluster};
+use crate::framework::locked::Locked;
+use crate::runner::Controller as _;
 use crate::world::World;
 
 #[test]
 fn the_oldest_service_gets_a_port_and_foreign_addresses_are_kept() {
-    let world = World::new(NodeAddresses::default());
+    let world = World::new(Locked::new(NodeAddresses::default()));
     world.put("v1 Node n1", json!({"status": {"addresses": [{"type": "InternalIP", "address": "10.0.0.1"}], "conditions": [{"type": "Ready", "status": "True"}]}}));
     let services = [("z", 80), ("y", 80), ("x", 22)].map(|(name, port)| {
         world.wait(1);
@@ -38,7 +40,7 @@ fn the_oldest_service_gets_a_port_and_foreign_addresses_are_kept() {
 #[test]
 fn an_ingress_of_our_class_gets_an_event_that_names_its_restriction() {
     let (world, annotation) = (
-        World::new(NodeAddresses::default()),
+        World::new(Locked::new(NodeAddresses::default())),
         "nginx.ingress.kubernetes.io/auth-signin",
     );
     for (class, is_reported) in [("nginx", false), (ingress::CLASS, true)] {
@@ -56,7 +58,7 @@ fn an_ingress_of_our_class_gets_an_event_that_names_its_restriction() {
 }
 
 fn world_with_two_nodes() -> World {
-    let world = World::new(NodeAddresses::default());
+    let world = World::new(Locked::new(NodeAddresses::default()));
     for number in [1, 2] {
         let addresses = json!([{"type": "InternalIP", "address": format!("10.0.0.{number}")}]);
         let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
@@ -111,7 +113,7 @@ fn ingress(namespace: &str, name: &str, host: &str, revision: u64) -> Value {
 }
 
 /// Reconciles the keys, and returns the namespaces of those that get an event.
-fn warned(controller: &NodeAddresses, keys: &[ObjectKey], view: &dyn Snapshot) -> String {
+fn warned(controller: &Locked, keys: &[ObjectKey], view: &dyn Snapshot) -> String {
     let context = Context {
         view,
         now: jiff::Timestamp::UNIX_EPOCH,
@@ -125,7 +127,7 @@ fn warned(controller: &NodeAddresses, keys: &[ObjectKey], view: &dyn Snapshot) -
 
 #[test]
 fn a_change_of_the_owner_wakes_only_its_rivals_and_changes_their_events() {
-    let (cluster, controller) = (FakeCluster::new(), NodeAddresses::default());
+    let (cluster, controller) = (FakeCluster::new(), Locked::new(NodeAddresses::default()));
     let [owner, ..] = [
         ("a", "*.x.org", 5),
         ("b", "w.x.org", 6),
@@ -153,7 +155,7 @@ fn a_change_of_the_owner_wakes_only_its_rivals_and_changes_their_events() {
 #[test]
 fn reconciling_all_ingresses_reads_each_a_constant_number_of_times() {
     const COUNT: usize = 300;
-    let (cluster, controller) = (FakeCluster::new(), NodeAddresses::default());
+    let (cluster, controller) = (FakeCluster::new(), Locked::new(NodeAddresses::default()));
     for number in 0..COUNT {
         cluster.add(ingress("a", &format!("i{number}"), &format!("h{number}.test"), 1));
     }
@@ -164,7 +166,7 @@ fn reconciling_all_ingresses_reads_each_a_constant_number_of_times() {
 
 #[test]
 fn a_port_belongs_to_its_first_claim_and_not_to_the_oldest_service() {
-    let world = World::new(NodeAddresses::default());
+    let world = World::new(Locked::new(NodeAddresses::default()));
     let [_, _, waiting] = [("oldest", 9), ("holder", 0), ("next", 7)].map(|(name, revision)| {
         let mut service = json!({"spec": {"type": "LoadBalancer", "ports": [{"port": 81}]}});
         claims::write(&mut service, &[("81/TCP".to_owned(), revision)].into());
@@ -186,7 +188,7 @@ fn a_port_belongs_to_its_first_claim_and_not_to_the_oldest_service() {
 
 #[test]
 fn a_service_has_the_addresses_of_its_families_and_an_ingress_has_all() {
-    let world = World::new(NodeAddresses::default());
+    let world = World::new(Locked::new(NodeAddresses::default()));
     let addresses = ["10.0.0.1", "fd00::1"].map(|address| json!({"type": "InternalIP", "address": address}));
     let status = json!({"addresses": addresses, "conditions": [{"type": "Ready", "status": "True"}]});
     world.put("v1 Node n1", json!({"status": status}));

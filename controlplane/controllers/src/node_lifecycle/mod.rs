@@ -13,7 +13,6 @@ use std::time::Duration;
 use jiff::Timestamp;
 pub use liveness::NodeLiveness;
 pub(crate) use liveness::RECONNECT_WITHIN;
-use parking_lot::Mutex;
 pub(crate) use plan::{NOT_READY, UNREACHABLE, is_in_blackout};
 pub use plan::{Watched, evictions_stop, plan};
 use trierarch_api::json::{at, items};
@@ -21,12 +20,13 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot};
 
 use crate::action::Plan;
-use crate::clock::Clock;
 pub use crate::deprecated::node_lifecycle::*;
+use crate::framework::decision::Decision;
+use crate::framework::reconciler::Reconciler;
 use crate::index::{self, Tag};
 use crate::pod_facts::{condition, is_ready};
 use crate::resources::{LEASES, NODES, PODS};
-use crate::runner::{Context, Controller};
+use crate::runner::Context;
 
 pub(crate) const LEASE_NAMESPACE: &str = "kube-node-lease";
 /// Kubernetes' `--node-monitor-grace-period`, for nodes that another program runs, and for agents that respond but
@@ -36,36 +36,33 @@ const KUBERNETES_GRACE: Duration = Duration::from_secs(50);
 const RESTART_WITHIN: Duration = Duration::from_secs(30);
 
 /// The controller that monitors the health of nodes.
-pub struct NodeLifecycle {
+pub(crate) struct NodeMonitor {
     grace: Duration,
     elected_at: Timestamp,
     liveness: NodeLiveness,
-    silent_nodes: Mutex<HashMap<String, ()>>,
+    silent_nodes: HashMap<String, ()>,
     evictions_stop: EvictionsStop,
     /// When all nodes were last found silent together.
-    blackout_at: Mutex<Option<Timestamp>>,
+    blackout_at: Option<Timestamp>,
+    /// When the controller resumed after a crash, during which nobody recorded the renewals of Leases.
+    resumed_at: Option<Timestamp>,
     /// The time until which each node may be silent because its agent has to restart.
-    restart_deadlines: Mutex<HashMap<String, Timestamp>>,
+    restart_deadlines: HashMap<String, Timestamp>,
 }
 
-impl NodeLifecycle {
+impl NodeMonitor {
     /// Creates a controller that considers a node unreachable after `grace` without a heartbeat. Time before
     /// `elected_at` does not count.
-    pub fn new(clock: Clock, grace: Duration, elected_at: Timestamp) -> Self {
-        Self::with_liveness(NodeLiveness::new(clock), grace, elected_at)
-    }
-
-    /// Like [`NodeLifecycle::new`], but also uses the heartbeats that the caller records in the given [`NodeLiveness`],
-    /// in addition to those in the API.
-    pub fn with_liveness(node_liveness: NodeLiveness, grace: Duration, elected_at: Timestamp) -> Self {
+    pub(crate) fn new(node_liveness: NodeLiveness, grace: Duration, elected_at: Timestamp) -> Self {
         Self {
             grace,
             elected_at,
             liveness: node_liveness,
-            silent_nodes: Mutex::default(),
+            silent_nodes: HashMap::new(),
             evictions_stop: EvictionsStop::default(),
-            blackout_at: Mutex::default(),
-            restart_deadlines: Mutex::default(),
+            blackout_at: None,
+            resumed_at: None,
+            restart_deadlines: HashMap::new(),
         }
     }
 
@@ -83,7 +80,7 @@ impl NodeLifecycle {
     }
 
     fn may_be_restarting(&self, node: &str, now: Timestamp) -> bool {
-        self.restart_deadlines.lock().get(node).is_some_and(|end| now < *end)
+        self.restart_deadlines.get(node).is_some_and(|end| now < *end)
     }
 
     fn runs_our_agent(&self, node: &Object) -> bool {
@@ -93,7 +90,7 @@ impl NodeLifecycle {
 
     /// Returns whether a silent node became silent together with all others, or had too little time to reconnect since
     /// they began to return.
-    fn is_in_blackout(&self, node: &Object, context: &Context<'_>) -> bool {
+    fn is_in_blackout(&mut self, node: &Object, context: &Context<'_>) -> bool {
         let value = node.value();
         let was_lost_before =
             condition(&value, "Ready").is_some_and(|ready| ready["status"] == "Unknown") && !is_in_blackout(&value);
@@ -105,7 +102,7 @@ impl NodeLifecycle {
         }
         let node_count =
             || index::count(context.view, &NODES, Tag::Node).unwrap_or_else(|| context.view.list(&NODES, None).len());
-        let mut blackout_at = self.blackout_at.lock();
+        let blackout_at = &mut self.blackout_at;
         if self
             .liveness
             .are_all_silent(self.grace / 2, context.now)
@@ -119,13 +116,13 @@ impl NodeLifecycle {
 
 /// The result of [`evictions_stop`], and the revision from which it must be recomputed.
 #[derive(Default)]
-pub(crate) struct EvictionsStop(Mutex<(bool, u64)>);
+pub(crate) struct EvictionsStop((bool, u64));
 
 impl EvictionsStop {
     /// Returns the cached result of [`evictions_stop`]. It is reused, so that an outage of thousands of nodes does not
     /// list all nodes for each of them.
-    pub(crate) fn get(&self, view: &dyn Snapshot) -> bool {
-        let mut cache = self.0.lock();
+    pub(crate) fn get(&mut self, view: &dyn Snapshot) -> bool {
+        let cache = &mut self.0;
         if view.revision() >= cache.1 {
             let nodes = view.list(&NODES, None);
             *cache = (
@@ -166,16 +163,16 @@ fn has_added_family(old: &Object, new: &Object) -> bool {
     ranges(new) == 2 && ranges(old) == 1
 }
 
-impl Controller for NodeLifecycle {
+impl Reconciler for NodeMonitor {
     fn name(&self) -> &'static str {
         "node-controller"
     }
 
-    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+    fn all(&mut self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         view.list(&NODES, None).iter().map(|node| node.key()).collect()
     }
 
-    fn wake(&self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&mut self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         let (old, new) = (change.old.as_ref(), change.new.as_ref());
         if change.resource == LEASES {
             if let Some(lease) = new.filter(|lease| lease.namespace == LEASE_NAMESPACE)
@@ -183,7 +180,7 @@ impl Controller for NodeLifecycle {
             {
                 self.liveness.record_heartbeat(&lease.name);
                 // A node that is not silent is reconciled by its own timer.
-                if self.silent_nodes.lock().contains_key(&lease.name) {
+                if self.silent_nodes.contains_key(&lease.name) {
                     keys.push(ObjectKey::new(NODES, "", &lease.name));
                 }
             }
@@ -195,36 +192,31 @@ impl Controller for NodeLifecycle {
                     }
                     if old.is_some_and(|old| has_added_family(old, node)) && is_reported(node) {
                         let deadline = self.liveness.now() + RESTART_WITHIN;
-                        self.restart_deadlines.lock().insert(node.name.clone(), deadline);
+                        self.restart_deadlines.insert(node.name.clone(), deadline);
                     }
                     keys.push(node.key());
                 }
                 (Some(node), None) => {
                     self.liveness.remove(&node.name);
-                    self.restart_deadlines.lock().remove(&node.name);
-                    self.silent_nodes.lock().remove(&node.name);
+                    self.restart_deadlines.remove(&node.name);
+                    self.silent_nodes.remove(&node.name);
                     // With fewer nodes, the fraction of silent ones has changed.
-                    keys.extend(
-                        self.silent_nodes
-                            .lock()
-                            .keys()
-                            .map(|name| ObjectKey::new(NODES, "", name)),
-                    );
+                    keys.extend(self.silent_nodes.keys().map(|name| ObjectKey::new(NODES, "", name)));
                 }
                 (None, None) => {}
             }
         } else if change.resource == PODS
             && let Some(pod) = new
             && pod.pod().is_ready
-            && self.silent_nodes.lock().contains_key(&pod.pod().node)
+            && self.silent_nodes.contains_key(&pod.pod().node)
         {
             keys.push(ObjectKey::new(NODES, "", &pod.pod().node));
         }
     }
 
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+    fn decide(&mut self, key: &ObjectKey, context: &Context<'_>) -> Decision {
         let Some(node) = context.view.get(&NODES, "", &key.name) else {
-            return Plan::nothing();
+            return Decision::default();
         };
         let since = self.liveness.silent_since(&key.name, self.elected_at);
         let silent_for = since.map(|since| Duration::try_from(context.now.duration_since(since)).unwrap_or_default());
@@ -232,6 +224,7 @@ impl Controller for NodeLifecycle {
         let silent = silent_for >= Some(grace);
         let runs_without_api = self.liveness.runs_without_api(&key.name, self.grace, context.now);
         let may_be_leader_fault = self.liveness.was_leader_stalled(context.now)
+            || self.resumed_at.is_some_and(|at| context.now < at + grace)
             || self
                 .liveness
                 .was_leader_stalled(context.now - fallback_interval(context.view))
@@ -248,18 +241,19 @@ impl Controller for NodeLifecycle {
                 Plan::nothing()
             };
             plan.requeue_in(self.grace);
-            return plan;
+            return plan.into();
         }
         if silent {
-            self.silent_nodes.lock().insert(key.name.clone(), ());
+            self.silent_nodes.insert(key.name.clone(), ());
         } else {
-            self.silent_nodes.lock().remove(&key.name);
+            self.silent_nodes.remove(&key.name);
         }
         if silent && self.is_in_blackout(&node, context) {
             return Plan {
                 requeue_after: Some(self.grace),
                 ..plan::plan_in_blackout(&node, context.now)
-            };
+            }
+            .into();
         }
         let is_unhealthy = silent || !is_ready(&node.value());
         let evictions_stop =
@@ -284,7 +278,11 @@ impl Controller for NodeLifecycle {
             _ if is_unhealthy => plan.requeue_in(self.grace),
             _ => {}
         }
-        plan
+        plan.into()
+    }
+
+    fn resume(&mut self) {
+        self.resumed_at = Some(self.liveness.now());
     }
 
     fn alarms(&self) -> Option<tokio::sync::mpsc::UnboundedReceiver<ObjectKey>> {

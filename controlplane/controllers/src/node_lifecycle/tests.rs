@@ -5,14 +5,17 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::clock::Clock;
 use crate::fake::FakeCluster;
 use crate::pod_facts::{is_ready, is_true};
+use crate::runner::Controller as _;
 
 const GRACE: Duration = Duration::from_millis(2500);
 
 struct World {
     cluster: Arc<FakeCluster>,
     lifecycle: NodeLifecycle,
+    liveness: NodeLiveness,
 }
 
 impl World {
@@ -22,7 +25,8 @@ impl World {
             let cluster = Arc::clone(&cluster);
             Arc::new(move || cluster.now())
         };
-        let lifecycle = NodeLifecycle::new(clock, GRACE, cluster.now());
+        let liveness = NodeLiveness::new(clock);
+        let lifecycle = NodeLifecycle::with_liveness(liveness.clone(), GRACE, cluster.now());
         for name in nodes {
             cluster.add(json!({
                 "apiVersion": "v1", "kind": "Node", "metadata": {"name": name},
@@ -34,7 +38,11 @@ impl World {
             cluster.add(json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": format!("on-{name}")}, "spec": {"nodeName": name},
                 "status": {"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]}}));
         }
-        Self { cluster, lifecycle }
+        Self {
+            cluster,
+            lifecycle,
+            liveness,
+        }
     }
 
     /// Simulates a renewal of the node's Lease, and returns the keys that it queues.
@@ -249,7 +257,7 @@ fn conditions_and_cordon_become_taints() {
 #[test]
 fn a_pinged_node_needs_no_timer_and_is_silent_since_its_last_response() {
     let world = World::new(&["a", "b"]);
-    let (liveness, mut alarms) = (&world.lifecycle.liveness, world.lifecycle.alarms().unwrap());
+    let (liveness, mut alarms) = (&world.liveness, world.lifecycle.alarms().unwrap());
     world.cluster.advance(GRACE * 2);
     liveness.record_ping("a", Duration::from_secs(1));
     liveness.record_heartbeat("b");
@@ -319,13 +327,24 @@ fn pods_stay_ready_while_the_leader_reaches_no_node_and_until_the_nodes_could_re
 }
 
 #[test]
+fn silence_during_a_crash_of_the_controller_does_not_count() {
+    let world = World::new(&["a"]);
+    world.cluster.advance(Duration::from_secs(600));
+    world.lifecycle.0.lock().resume();
+    assert!(world.decide("a").is_empty());
+
+    world.cluster.advance(GRACE);
+    assert!(!world.decide("a").is_empty());
+}
+
+#[test]
 fn a_leader_that_was_paused_waits_for_nodes_to_reconnect() {
     let world = World::new(&["a"]);
-    world.lifecycle.liveness.leader_is_running();
+    world.liveness.leader_is_running();
     world.cluster.advance(Duration::from_secs(600));
     for _ in 0..10 {
         assert!(world.decide("a").is_empty());
-        world.lifecycle.liveness.leader_is_running();
+        world.liveness.leader_is_running();
         world.cluster.advance(Duration::from_secs(1));
     }
     assert!(!world.decide("a").is_empty());
@@ -334,9 +353,9 @@ fn a_leader_that_was_paused_waits_for_nodes_to_reconnect() {
 #[test]
 fn a_running_agent_gets_time_to_find_a_new_leader() {
     let world = World::new(&["a"]);
-    world.lifecycle.liveness.connected("a");
+    world.liveness.connected("a");
     world.cluster.advance(Duration::from_secs(9));
-    world.lifecycle.liveness.connected("a");
+    world.liveness.connected("a");
     assert!(world.decide("a").is_empty());
     world.cluster.advance(Duration::from_secs(1));
     assert!(!world.decide("a").is_empty());
@@ -345,7 +364,7 @@ fn a_running_agent_gets_time_to_find_a_new_leader() {
 #[test]
 fn a_node_is_not_silent_while_its_first_connection_waits_for_those_of_others() {
     let world = World::new(&["new", "pinged"]);
-    let liveness = &world.lifecycle.liveness;
+    let liveness = &world.liveness;
     liveness.record_ping("pinged", Duration::ZERO);
     liveness.record_missed_ping("pinged");
     liveness.connection_queued("pinged");
@@ -362,7 +381,7 @@ fn a_node_is_not_silent_while_its_first_connection_waits_for_those_of_others() {
 fn a_node_that_cannot_use_the_api_while_others_can_gets_no_pods_and_is_lost_late() {
     for do_others_renew in [true, false] {
         let world = World::new(&["a", "b"]);
-        let liveness = &world.lifecycle.liveness;
+        let liveness = &world.liveness;
         for second in 1..=50 {
             world.cluster.advance(Duration::from_secs(1));
             liveness.cannot_renew("a");

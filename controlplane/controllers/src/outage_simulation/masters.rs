@@ -14,6 +14,7 @@ use trierarch_api::volumes::ATTACHMENTS;
 use super::faults::Rng;
 use crate::cluster::{Cluster as _, Notice};
 use crate::fake::FakeCluster;
+use crate::framework::locked::Locked;
 use crate::node_lifecycle::{NodeLifecycle, NodeLiveness};
 use crate::pod_facts::is_ready;
 use crate::replica_set::{Flavour, ReplicaController};
@@ -38,16 +39,14 @@ impl Leader {
         let alarms = lifecycle.alarms().unwrap();
         let controllers: [Box<dyn Controller>; 7] = [
             Box::new(lifecycle),
-            Box::new(crate::taint_eviction::AfterReconnect {
-                first_seen: Default::default(),
-                evictions_stop: Default::default(),
-                liveness: node_liveness.clone(),
+            Box::new(Locked::new(crate::taint_eviction::AfterReconnect::new(
+                node_liveness.clone(),
                 elected_at,
-            }),
-            Box::new(crate::failover::Failover::new(
+            ))),
+            Box::new(Locked::new(crate::failover::Failover::new(
                 failover_liveness.unwrap_or_else(|| node_liveness.clone()),
-            )),
-            Box::new(crate::attachments::Attachments::default()),
+            ))),
+            Box::new(Locked::new(crate::attachments::Attachments::default())),
             Box::new(crate::pod_gc::PodGc::new(100)),
             Box::new(crate::stateful_set::StatefulSets),
             Box::new(ReplicaController::new(Flavour::ReplicaSet)),

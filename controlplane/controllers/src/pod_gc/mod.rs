@@ -9,11 +9,14 @@ use trierarch_api::snapshot::Change;
 use trierarch_api::{IndexTerm, Object, ObjectKey, Snapshot};
 
 use crate::action::{Action, Plan};
+pub use crate::deprecated::pod_gc::*;
+use crate::framework::decision::Decision;
+use crate::framework::reconciler::Reconciler;
 use crate::index::{self, Tag};
 use crate::node_facts::NodeFacts;
 use crate::pod_facts;
 use crate::resources::{NODES, PODS};
-use crate::runner::{Context, Controller};
+use crate::runner::Context;
 
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 /// How long a node must be missing before its pods are deleted, because it may be about to register again.
@@ -25,19 +28,19 @@ const SCANNED_PODS_PER_SECOND: u64 = 10_000;
 
 /// The pod garbage collector. Its keys are nodes, terminating pods that were never scheduled, and one key for all
 /// finished pods.
-pub struct PodGc {
+pub(crate) struct PodCollector {
     finished_max: usize,
-    next_scan: parking_lot::Mutex<jiff::Timestamp>,
-    missing_since: parking_lot::Mutex<std::collections::HashMap<String, jiff::Timestamp>>,
+    next_scan: jiff::Timestamp,
+    missing_since: std::collections::HashMap<String, jiff::Timestamp>,
 }
 
-impl PodGc {
+impl PodCollector {
     /// Creates a collector that keeps at most `finished_max` finished pods.
-    pub fn new(finished_max: usize) -> Self {
+    pub(crate) fn new(finished_max: usize) -> Self {
         Self {
             finished_max,
-            next_scan: parking_lot::Mutex::default(),
-            missing_since: parking_lot::Mutex::default(),
+            next_scan: Default::default(),
+            missing_since: Default::default(),
         }
     }
 }
@@ -75,7 +78,7 @@ fn force_delete(pod: &Object, now: jiff::Timestamp) -> Vec<Action> {
         .collect()
 }
 
-impl Controller for PodGc {
+impl Reconciler for PodCollector {
     fn name(&self) -> &'static str {
         "pod-garbage-collector"
     }
@@ -84,7 +87,7 @@ impl Controller for PodGc {
         true
     }
 
-    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+    fn all(&mut self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         let mut keys: Vec<ObjectKey> = view.list(&NODES, None).iter().map(|node| node.key()).collect();
         let (pods, mut nodes) = (view.list(&PODS, None), BTreeSet::new());
         for pod in &pods {
@@ -98,7 +101,7 @@ impl Controller for PodGc {
         keys
     }
 
-    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&mut self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         if change.resource == NODES {
             keys.extend(change.new.as_ref().or(change.old.as_ref()).map(|node| node.key()));
         } else if change.resource == PODS
@@ -121,16 +124,16 @@ impl Controller for PodGc {
         }
     }
 
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+    fn decide(&mut self, key: &ObjectKey, context: &Context<'_>) -> Decision {
         let mut plan = Plan::nothing();
         if key.resource == PODS && key.namespace.is_empty() {
             if index::count(context.view, &PODS, Tag::FinishedPod).is_some_and(|count| count <= self.finished_max) {
-                return plan;
+                return plan.into();
             }
-            let mut next_scan = self.next_scan.lock();
+            let next_scan = &mut self.next_scan;
             if context.now < *next_scan {
                 plan.requeue_in(next_scan.duration_since(context.now).unsigned_abs());
-                return plan;
+                return plan.into();
             }
             let pods = context.view.list(&PODS, None);
             *next_scan = context.now + Duration::from_secs(pods.len() as u64 / SCANNED_PODS_PER_SECOND);
@@ -148,13 +151,13 @@ impl Controller for PodGc {
         } else {
             self.decide_node(key, context, &mut plan);
         }
-        plan
+        plan.into()
     }
 }
 
-impl PodGc {
-    fn decide_node(&self, key: &ObjectKey, context: &Context<'_>, plan: &mut Plan) {
-        let mut missing = self.missing_since.lock();
+impl PodCollector {
+    fn decide_node(&mut self, key: &ObjectKey, context: &Context<'_>, plan: &mut Plan) {
+        let missing = &mut self.missing_since;
         let pods = || context.view.by_term(&PODS, None, &IndexTerm::Node(key.name.clone()));
         match context.view.get(&NODES, "", &key.name) {
             Some(node) => {

@@ -16,6 +16,8 @@ use self::first_seen::FirstSeen;
 use crate::action::{Action, Plan, Report, Reports};
 use crate::cluster::{DeleteOptions, PatchKind};
 use crate::events::seconds;
+use crate::framework::decision::Decision;
+use crate::framework::reconciler::Reconciler;
 use crate::node_facts::NodeFacts;
 use crate::node_lifecycle::fallback_interval;
 use crate::node_lifecycle::{EvictionsStop, NOT_READY, NodeLiveness, RECONNECT_WITHIN, UNREACHABLE};
@@ -76,25 +78,42 @@ impl Controller for TaintEviction {
     }
 
     fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
-        plan(key, context, &EvictionsStop::default(), &FirstSeen::default(), false)
+        plan(
+            key,
+            context,
+            &mut EvictionsStop::default(),
+            &mut FirstSeen::default(),
+            false,
+        )
     }
 }
 
 /// A [`TaintEviction`] that does not evict pods from unreachable or unready nodes until the nodes have had time to
 /// reconnect to this leader. A taint from before an outage of the masters may not reflect the node's current state.
 pub(crate) struct AfterReconnect {
-    pub(crate) liveness: NodeLiveness,
-    pub(crate) elected_at: Timestamp,
-    pub(crate) evictions_stop: EvictionsStop,
-    pub(crate) first_seen: FirstSeen,
+    liveness: NodeLiveness,
+    elected_at: Timestamp,
+    evictions_stop: EvictionsStop,
+    first_seen: FirstSeen,
 }
 
-impl Controller for AfterReconnect {
+impl AfterReconnect {
+    pub(crate) fn new(liveness: NodeLiveness, elected_at: Timestamp) -> Self {
+        Self {
+            liveness,
+            elected_at,
+            evictions_stop: EvictionsStop::default(),
+            first_seen: FirstSeen::default(),
+        }
+    }
+}
+
+impl Reconciler for AfterReconnect {
     fn name(&self) -> &'static str {
         TaintEviction.name()
     }
 
-    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+    fn all(&mut self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         // `wake` may have missed changes.
         for name in self.first_seen.nodes() {
             let current = view.get(&NODES, "", &name).as_ref().map(taints).unwrap_or_default();
@@ -103,7 +122,7 @@ impl Controller for AfterReconnect {
         TaintEviction.all(view)
     }
 
-    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&mut self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         if change.resource == NODES
             && let Some(old) = &change.old
         {
@@ -113,23 +132,24 @@ impl Controller for AfterReconnect {
         TaintEviction.wake(change, view, keys);
     }
 
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
+    fn decide(&mut self, key: &ObjectKey, context: &Context<'_>) -> Decision {
         plan(
             key,
             context,
-            &self.evictions_stop,
-            &self.first_seen,
+            &mut self.evictions_stop,
+            &mut self.first_seen,
             context.now < self.elected_at + RECONNECT_WITHIN + fallback_interval(context.view)
                 || self.liveness.was_leader_stalled(context.now),
         )
+        .into()
     }
 }
 
 fn plan(
     key: &ObjectKey,
     context: &Context<'_>,
-    evictions_stop: &EvictionsStop,
-    first_seen: &FirstSeen,
+    evictions_stop: &mut EvictionsStop,
+    first_seen: &mut FirstSeen,
     are_nodes_reconnecting: bool,
 ) -> Plan {
     let mut plan = Plan::nothing();
@@ -256,16 +276,13 @@ fn evict(pod: &Object, now: Timestamp) -> Vec<Action> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::framework::locked::Locked;
     use crate::world::{World, template};
 
     fn new_leader() -> World {
         let elected_at = crate::fake::FakeCluster::new().now();
-        World::new(AfterReconnect {
-            evictions_stop: Default::default(),
-            first_seen: Default::default(),
-            liveness: NodeLiveness::new(Arc::new(move || elected_at)),
-            elected_at,
-        })
+        let liveness = NodeLiveness::new(Arc::new(move || elected_at));
+        World::new(Locked::new(AfterReconnect::new(liveness, elected_at)))
     }
 
     fn add_pod_that_tolerates_30_seconds(world: &World) -> ObjectKey {

@@ -1,5 +1,6 @@
 //! Tests of what the controllers do differently in a large cluster.
 
+mod crashes;
 mod deletions;
 
 use std::sync::Arc;
@@ -61,7 +62,7 @@ fn scans_for_finished_pods_are_spaced_out_but_not_lost() {
 
 #[test]
 fn evictions_stop_at_the_threshold_without_a_recount_for_each_lost_node() {
-    let (cluster, cache, mut read) = (FakeCluster::new(), EvictionsStop::default(), 0);
+    let (cluster, mut cache, mut read) = (FakeCluster::new(), EvictionsStop::default(), 0);
     for node in add(&cluster, 150, json!({"apiVersion": "v1", "kind": "Node"})) {
         cluster.set_status(&node, json!({"conditions": [{"type": "Ready", "status": "Unknown"}]}));
         let view = CountingView::new(cluster.view());

@@ -19,9 +19,9 @@ use trierarch_api::volumes::{ATTACHMENTS, CLAIMS, VOLUMES};
 use trierarch_api::{GroupResource, IndexTerm, LabelSelector, Object, Snapshot};
 
 use crate::children::OwnerSelector;
+use crate::framework::panics::isolate;
 use crate::node_totals::NodeTotals;
 use crate::resources::{DEPLOYMENTS, ENDPOINT_SLICES, LEASES, NODES, PODS, REPLICA_SETS, SERVICES};
-use crate::runner::isolate;
 use crate::volumes::{Binding, PodClaims};
 use crate::{attachments, endpoint_slice, scale_to_zero, service_pods};
 

@@ -20,6 +20,7 @@ use crate::departure::Departures;
 use crate::deployment::DeploymentController;
 use crate::endpoint_slice::{EndpointSliceController, MANAGED_BY, MANAGER, SERVICE_NAME, ZoneWeights};
 use crate::fake::{CountingView, FakeCluster};
+use crate::framework::locked::Locked;
 use crate::resources::{DAEMON_SETS, LEASES};
 use crate::runner::{Context, Controller};
 use crate::scale_to_zero::reports::{LEASE_NAMESPACE, Nodes};
@@ -277,7 +278,7 @@ proptest! {
     ) {
         let mut indexed = Indexed::new();
         let [service, slice] = indexed.service();
-        let (services, attachments) = ([service], Attachments::default());
+        let (services, attachments) = ([service], Locked::new(Attachments::default()));
         let controllers: [&dyn Controller; 3] = [&Volumes, &attachments, &DaemonSets];
         let mut standby = None;
         for (number, step) in steps.into_iter().enumerate() {
@@ -347,7 +348,7 @@ fn visits_among(others: usize) -> Vec<usize> {
     let mut deployment = owner("Always", json!({}));
     deployment["metadata"] = json!({"annotations": {AFTER: "1s"}});
     let deployment = indexed.put("apps/v1 Deployment a", deployment);
-    let attachments = Attachments::default();
+    let attachments = Locked::new(Attachments::default());
     let mut visits = Vec::new();
     for placement in [json!({"nodeSelector": {ZONE: "a"}}), affinity("In", &[&["a"], &["c"]])] {
         let key = indexed.daemon_set(&placement).key();
@@ -399,7 +400,7 @@ fn the_visited_objects_do_not_grow_with_the_nodes_and_volumes() {
 
 #[test]
 fn a_disk_is_not_attached_to_a_second_node_while_the_index_lacks_the_first_attachment() {
-    let (mut indexed, controller) = (Indexed::new(), Attachments::default());
+    let (mut indexed, controller) = (Indexed::new(), Locked::new(Attachments::default()));
     let key = disk_key(&indexed.volume("v", "x", Some(&indexed.claim("c", "x"))));
     indexed.pod("n2", "c");
     indexed.pod("n1", "c");
@@ -450,7 +451,7 @@ fn a_claim_that_is_newer_than_the_index_finds_its_volume() {
 #[test]
 fn binding_and_attaching_a_claim_does_not_visit_the_pods_of_other_claims() {
     let visits = |others: usize| {
-        let (mut indexed, attachments) = (Indexed::new(), Attachments::default());
+        let (mut indexed, attachments) = (Indexed::new(), Locked::new(Attachments::default()));
         for number in 0..others {
             indexed.pod(&format!("other-{number}"), &format!("other-{number}"));
         }
