@@ -4,23 +4,23 @@
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use actix::{
-    Actor, ActorContext, ActorFutureExt, Addr, Arbiter, AsyncContext, Context, Handler, Message, SpawnHandle,
-    StreamHandler, WrapFuture,
-};
+use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, SpawnHandle, StreamHandler, WrapFuture};
 use futures::StreamExt as _;
 use jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use tokio::sync::oneshot;
+use tracing::Instrument as _;
 use trierarch_api::ApiError;
 use trierarch_api::json::items;
 use trierarch_api::status::Reason;
+use trierarch_supervision::{Child, Scope, hold_restart, panic_text};
 
 use crate::cluster::{Notice, SchedulerCluster};
 use crate::core::{Config, Core, Effect, isolate};
+pub use crate::deprecated::actor::*;
 use crate::metrics::Metrics;
 use crate::pod::PodInfo;
 use crate::standby::Standby;
@@ -29,8 +29,6 @@ use crate::writers::Writers;
 /// A function that returns the current time.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
-/// The capacity of the actor's mailbox. It receives only `Stop`, because changes arrive as a stream.
-const MAILBOX_CAPACITY: usize = 2;
 /// The maximum number of consecutive decisions before the actor handles changes and write results again.
 const DECISION_BATCH_MAX: usize = 64;
 const NOTICE_BATCH_MAX: usize = 256;
@@ -60,73 +58,88 @@ pub struct Scheduler {
     event_serial: u64,
     live_objects: LiveObjects,
     metrics: Arc<Metrics>,
+    ready_pods: Arc<AtomicUsize>,
+    scope: Scope,
 }
 
-/// A handle to a running scheduler. Dropping it stops the scheduler.
-pub struct Handle {
-    arbiter: Arbiter,
-    actor: Addr<Scheduler>,
+/// Internal: the scheduler of one term, with what outlives its restarts.
+#[doc(hidden)]
+#[derive(Clone)]
+pub struct SchedulerGroup {
+    cluster: Arc<dyn SchedulerCluster>,
+    clock: Clock,
+    config: Config,
+    /// Only the first run gets it. Later ones read a whole snapshot.
+    standby: Arc<Mutex<Option<Standby>>>,
     live_objects: LiveObjects,
     metrics: Arc<Metrics>,
 }
 
-/// Sent by the owner when leadership ends.
-#[derive(Message)]
-#[rtype(result = "()")]
-struct Stop;
-
-impl Scheduler {
-    /// Starts the scheduler on a dedicated thread. Call it on the leader, inside an actix `System`.
-    pub async fn start(cluster: Arc<dyn SchedulerCluster>, clock: Clock, config: Config) -> Handle {
-        Self::start_from(cluster, clock, config, None).await
+impl SchedulerGroup {
+    /// `standby` is what this master has prepared as a follower, with the same `config`.
+    pub fn new(cluster: Arc<dyn SchedulerCluster>, clock: Clock, config: Config, standby: Option<Standby>) -> Self {
+        let empty = Core::without_label_copies(config.clone());
+        Self {
+            cluster,
+            clock,
+            config,
+            standby: Arc::new(Mutex::new(standby)),
+            live_objects: Arc::new(Mutex::new(empty.live_objects())),
+            metrics: Arc::new(Metrics::new()),
+        }
     }
 
-    /// Like [`Scheduler::start`], but reuses what this master has prepared as a follower, with the same `config`.
-    pub async fn start_from(
-        cluster: Arc<dyn SchedulerCluster>,
-        clock: Clock,
-        config: Config,
-        standby: Option<Standby>,
-    ) -> Handle {
-        let arbiter = Arbiter::new();
-        let (ready, started) = oneshot::channel();
-        let core = Core::without_label_copies(config);
-        let live_objects = Arc::new(Mutex::new(core.live_objects()));
-        let shared = Arc::clone(&live_objects);
-        let metrics = Arc::new(Metrics::new());
-        let shared_metrics = Arc::clone(&metrics);
-        arbiter.spawn(async move {
-            let writers = Writers::start(std::thread::available_parallelism().map_or(1, usize::from));
-            let actor = Self {
-                core,
-                standby,
-                cluster,
-                clock,
-                writers,
-                in_flight: 0,
-                timer: None,
-                is_drive_scheduled: false,
-                event_serial: 0,
-                live_objects: shared,
-                metrics: shared_metrics,
-            }
-            .start();
-            if ready.send(actor).is_err() {
-                tracing::debug!("Caller stopped waiting for the scheduler to start");
-            }
-        });
-        let actor = started
-            .await
-            .expect("the arbiter was just started and its first task sends before it can end");
-        Handle {
-            arbiter,
-            actor,
-            live_objects,
-            metrics,
+    /// Declares the scheduler's thread. Start it on the leader.
+    pub fn child(&self) -> Child {
+        let group = self.clone();
+        Child::thread("scheduling", move || group.children())
+    }
+
+    pub(crate) fn children(&self) -> Vec<Child> {
+        let group = self.clone();
+        vec![Child::actor("scheduler", move |scope, _| Scheduler::new(&group, scope))]
+    }
+
+    /// Returns a function that counts what the scheduler holds, by the label `kind` of the gauge
+    /// `trierarch_live_objects`.
+    pub fn live_objects(&self) -> impl Fn() -> Vec<(&'static str, usize)> + Send + Sync + use<> {
+        let counts = Arc::clone(&self.live_objects);
+        move || counts.lock().to_vec()
+    }
+
+    /// Returns the source of the scheduler's Prometheus metrics.
+    pub fn metrics(&self) -> Arc<trierarch_metrics::Source> {
+        let metrics = Arc::clone(&self.metrics);
+        Arc::new(move |scrape| metrics.collect(scrape))
+    }
+}
+
+impl Scheduler {
+    fn new(group: &SchedulerGroup, scope: Scope) -> Self {
+        Self {
+            core: Core::without_label_copies(group.config.clone()),
+            standby: group.standby.lock().take(),
+            cluster: Arc::clone(&group.cluster),
+            clock: Arc::clone(&group.clock),
+            writers: Writers::start(std::thread::available_parallelism().map_or(1, usize::from)),
+            in_flight: 0,
+            timer: None,
+            is_drive_scheduled: false,
+            event_serial: 0,
+            live_objects: Arc::clone(&group.live_objects),
+            metrics: Arc::clone(&group.metrics),
+            ready_pods: Arc::default(),
+            scope,
         }
     }
 
     fn drive(&mut self, ctx: &mut Context<Self>) {
+        self.decide_batch(ctx);
+        self.ready_pods.store(self.core.ready_pods(), Ordering::Relaxed);
+        self.scope.succeeded();
+    }
+
+    fn decide_batch(&mut self, ctx: &mut Context<Self>) {
         for _ in 0..DECISION_BATCH_MAX {
             if self.in_flight >= self.core.config().in_flight_max {
                 return;
@@ -140,20 +153,22 @@ impl Scheduler {
                     self.set_timer(ctx);
                     return;
                 }
-                Err(_) => return self.recover(now, ctx),
+                Err(panic) => return self.recover(panic_text(&*panic), now, ctx),
             };
+            let _span = self.core.attempt_span().entered();
             self.perform(effect, now, ctx);
         }
         self.schedule_drive(Duration::ZERO, ctx);
     }
 
     /// Continues after a decision has panicked, without the pod that it was about.
-    fn recover(&mut self, now: Timestamp, ctx: &mut Context<Self>) {
+    fn recover(&mut self, error: &str, now: Timestamp, ctx: &mut Context<Self>) {
         let pod = self.core.set_aside_last();
         // The state may be inconsistent, so rebuild it from a snapshot.
         self.core.resync(&*self.cluster.snapshot(), now);
         let Some(pod) = pod else {
             tracing::error!("Scheduling decision panicked");
+            self.scope.note_error(&format!("a decision panicked: {error}"));
             return self.schedule_drive(PANIC_PAUSE, ctx);
         };
         tracing::error!(
@@ -161,6 +176,9 @@ impl Scheduler {
             pod = pod.id.name,
             "Scheduling decision panicked"
         );
+        let problem = format!("scheduling pod {}/{} panicked: {error}", pod.id.namespace, pod.id.name);
+        self.scope.set_problem(Some(&problem));
+
         let refusal = Effect::Refuse {
             pod,
             message: "The scheduler encountered an internal error with this pod: see the leader's log.".to_owned(),
@@ -171,6 +189,7 @@ impl Scheduler {
         self.schedule_drive(Duration::ZERO, ctx);
         ctx.run_later(SET_ASIDE_TIME, |actor, ctx| {
             if actor.core.readmit() {
+                actor.scope.set_problem(None);
                 actor.core.resync(&*actor.cluster.snapshot(), (actor.clock)());
                 actor.drive(ctx);
             }
@@ -265,16 +284,20 @@ impl Scheduler {
         report: impl FnOnce(&mut Core, T, Timestamp) + 'static,
     ) {
         self.in_flight += 1;
-        ctx.spawn(
-            self.writers
-                .run(self.in_flight, work)
-                .into_actor(self)
-                .map(|outcome, actor, ctx| {
-                    actor.in_flight -= 1;
-                    report(&mut actor.core, outcome, (actor.clock)());
-                    actor.drive(ctx);
-                }),
-        );
+        let work = self.writers.run(self.in_flight, work.in_current_span());
+
+        // The writes outlive a crash, and the next scheduler waits for them. It could otherwise give away the room that
+        // a binding in flight takes, or preempt a second time.
+        let hold = hold_restart();
+        let task = actix::spawn(futures::FutureExt::inspect(work, move |_| drop(hold)));
+        ctx.spawn(task.into_actor(self).map(|outcome, actor, ctx| match outcome {
+            Ok(outcome) => {
+                actor.in_flight -= 1;
+                report(&mut actor.core, outcome, (actor.clock)());
+                actor.drive(ctx);
+            }
+            Err(error) => actor.scope.exit(&error),
+        }));
     }
 
     fn set_timer(&mut self, ctx: &mut Context<Self>) {
@@ -300,7 +323,9 @@ impl Actor for Scheduler {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.set_mailbox_capacity(MAILBOX_CAPACITY);
+        let ready_pods = Arc::clone(&self.ready_pods);
+        self.scope.measure_queue(move || ready_pods.load(Ordering::Relaxed));
+
         // Subscribe first, so that no change is missed between the initial snapshot and the start of the stream.
         let changes = self.cluster.subscribe();
         // Receive changes in batches. An actor handles only a few stream items per poll, and would otherwise fall
@@ -347,44 +372,6 @@ impl StreamHandler<Vec<Notice>> for Scheduler {
 
     fn finished(&mut self, ctx: &mut Self::Context) {
         ctx.stop();
-    }
-}
-
-impl Handler<Stop> for Scheduler {
-    type Result = ();
-
-    fn handle(&mut self, _: Stop, ctx: &mut Self::Context) {
-        ctx.stop();
-    }
-}
-
-impl Handle {
-    /// Returns a function that counts what the scheduler holds, by the label `kind` of the gauge
-    /// `trierarch_live_objects`.
-    pub fn live_objects(&self) -> impl Fn() -> Vec<(&'static str, usize)> + Send + Sync + use<> {
-        let counts = Arc::clone(&self.live_objects);
-        move || counts.lock().to_vec()
-    }
-
-    /// Returns the source of the scheduler's Prometheus metrics.
-    pub fn metrics(&self) -> Arc<trierarch_metrics::Source> {
-        let metrics = Arc::clone(&self.metrics);
-        Arc::new(move |scrape| metrics.collect(scrape))
-    }
-
-    /// Stops the scheduler. Writes in flight are cancelled or rejected by leader fencing, and no further decision is
-    /// made.
-    pub async fn stop(self) {
-        if let Err(error) = self.actor.send(Stop).await {
-            tracing::debug!(error = %error, "Scheduler had already stopped");
-        }
-        self.arbiter.stop();
-    }
-}
-
-impl Drop for Handle {
-    fn drop(&mut self) {
-        self.arbiter.stop();
     }
 }
 

@@ -363,6 +363,7 @@ impl Core {
         }
         let (pod, _) = self.queue.pop(now)?;
         self.last_tried = Some(Arc::clone(&pod));
+        let _span = self.attempt_span().entered();
         let suspended = self.nominated.suspend_for(&pod, &mut self.nodes);
         let effect = if pod.claims.is_empty() {
             self.place(pod, Vec::new(), now)
@@ -371,6 +372,18 @@ impl Core {
         };
         self.nominated.restore(&suspended, &mut self.nodes);
         Some(effect)
+    }
+
+    /// Returns a span for the pod of the last call of [`Core::next`].
+    pub(crate) fn attempt_span(&self) -> tracing::Span {
+        self.last_tried.as_ref().map_or_else(tracing::Span::none, |pod| {
+            tracing::debug_span!("schedule", namespace = pod.id.namespace, pod = pod.id.name)
+        })
+    }
+
+    /// Returns the number of pods that can be tried now.
+    pub(crate) fn ready_pods(&self) -> usize {
+        self.queue.ready_len()
     }
 
     /// Returns what the closest node lacks, if the last call of [`Core::next`] refused a pod for lack of resources.

@@ -35,6 +35,8 @@ use self::cache::{budgets, label_index, nominations, placed_labels, placed_reade
 
 pub use core::{Config, Core, Effect};
 
+#[doc(hidden)]
+pub use actor::SchedulerGroup;
 pub use actor::{Clock, Handle, Scheduler};
 pub use cluster::{Notice, PodId, SchedulerCluster};
 pub use standby::Standby;

@@ -236,6 +236,10 @@ impl Queue {
         !self.active.is_empty()
     }
 
+    pub(crate) fn ready_len(&self) -> usize {
+        self.active.len()
+    }
+
     /// Returns the number of pods in the queue, including gated ones.
     pub fn len(&self) -> usize {
         self.entries.len()

@@ -2,6 +2,8 @@
 //! more than the scheduling decision. In a burst, a single thread for both would leave other cores idle and fall behind
 //! the stream of changes.
 
+use std::sync::Arc;
+
 use actix::Arbiter;
 use futures::FutureExt as _;
 use futures::future::Either;
@@ -13,16 +15,19 @@ const THREADS_MAX: usize = 4;
 const LOCAL_IN_FLIGHT_MAX: usize = 160;
 
 pub(crate) struct Writers {
-    threads: Vec<Arbiter>,
+    threads: Vec<Arc<Thread>>,
     next: usize,
 }
+
+/// A thread that stops once the scheduler and all writes on it have ended.
+struct Thread(Arbiter);
 
 impl Writers {
     /// Starts the threads for a host with `cores` CPU cores. Call it inside an actix `System`.
     pub(crate) fn start(cores: usize) -> Self {
         let count = if cores > 1 { cores.min(THREADS_MAX) } else { 0 };
         Self {
-            threads: (0..count).map(|_| Arbiter::new()).collect(),
+            threads: (0..count).map(|_| Arc::new(Thread(Arbiter::new()))).collect(),
             next: 0,
         }
     }
@@ -37,16 +42,15 @@ impl Writers {
         }
         self.next = (self.next + 1) % self.threads.len();
         let (work, outcome) = work.remote_handle();
-        self.threads[self.next].spawn(work);
-        Either::Right(outcome)
+        let thread = Arc::clone(&self.threads[self.next]);
+        thread.0.spawn(work);
+        Either::Right(outcome.inspect(move |_| drop(thread)))
     }
 }
 
-impl Drop for Writers {
+impl Drop for Thread {
     fn drop(&mut self) {
-        for thread in &self.threads {
-            thread.stop();
-        }
+        self.0.stop();
     }
 }
 

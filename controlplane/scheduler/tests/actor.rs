@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use trierarch_api::snapshot::Change;
 use trierarch_api::{ApiError, GroupResource, IndexTerm, Object, ObjectKey, Registry, Snapshot};
-use trierarch_scheduler::{Config, Handle, Notice, PodId, Scheduler, SchedulerCluster};
+use trierarch_scheduler::{Config, Handle, Notice, PodId, Scheduler, SchedulerCluster, SchedulerGroup};
+use trierarch_supervision::Components;
 
 const PODS: GroupResource = GroupResource::new("", "pods");
 const EVENTS: GroupResource = GroupResource::new("", "events");
@@ -315,4 +316,33 @@ async fn victims_are_deleted_concurrently_before_the_node_is_nominated() {
     assert!(!is_nominated(&cluster));
     drop(held);
     cluster.wait_until("the node is named", is_nominated).await;
+}
+
+#[actix::test]
+async fn a_binding_in_flight_at_a_crash_completes_and_is_not_repeated() {
+    let cluster = Arc::new(Fake::default());
+    cluster.put(NODES, &node("n1"));
+    cluster.put(PODS, &pod("before"));
+    let held = cluster.write_gate.write().await;
+
+    let group = SchedulerGroup::new(cluster.clone(), Arc::new(jiff::Timestamp::now), Config::default(), None);
+    let components = Components::default();
+    let _tree = components.start(vec![group.child()]);
+    cluster
+        .wait_until("the binding has begun", |cluster| {
+            cluster.write_threads.lock().len() == 1
+        })
+        .await;
+
+    let mut crashes = components.crashes();
+    assert!(components.crash("scheduler"));
+    crashes.changed().await.unwrap();
+    cluster.put(PODS, &pod("after"));
+    drop(held);
+
+    cluster
+        .wait_until("both have an Event", |cluster| cluster.events.lock().len() == 2)
+        .await;
+    assert!(cluster.node_of("before").is_some() && cluster.node_of("after").is_some());
+    assert_eq!(cluster.write_threads.lock().len(), 2);
 }
