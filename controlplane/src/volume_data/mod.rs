@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use trierarch_apiserver::{ApiServer, Local};
-use trierarch_controllers::Controller;
+use trierarch_controllers::Factory;
 
 use self::backups::{Prunes, ScratchSpace, Slots};
 pub(crate) use self::routes::mount;
@@ -72,10 +72,10 @@ pub(crate) struct Services {
 }
 
 /// Returns the leader's controllers. Their operations stop when the controllers are dropped.
-pub(crate) fn controllers(services: &Services) -> Vec<Arc<dyn Controller>> {
+pub(crate) fn controllers(services: &Services) -> Vec<Factory> {
     vec![
         transfers::controller(services.clone()),
-        restores::controller(services.clone()),
+        restores::controller(),
         backups::controller(services.clone()),
     ]
 }

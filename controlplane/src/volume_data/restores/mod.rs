@@ -26,7 +26,7 @@ use trierarch_apiserver::clock::Deadline;
 use trierarch_apiserver::local::DeleteOptions;
 use trierarch_apiserver::message::request_info::RequestInfo;
 use trierarch_controllers::resources::NAMESPACES;
-use trierarch_controllers::{Context, Controller, Plan};
+use trierarch_controllers::{Context, Controller, Factory, Plan};
 
 use super::routes::Reporter;
 use super::{Services, images, transfers};
@@ -198,8 +198,8 @@ fn needed_in(view: &dyn Snapshot) -> BTreeSet<String> {
     needed
 }
 
-pub(super) fn controller(_: Services) -> Arc<dyn Controller> {
-    Arc::new(Restores)
+pub(super) fn controller() -> Factory {
+    Factory::stateless(Restores)
 }
 
 impl Controller for Restores {

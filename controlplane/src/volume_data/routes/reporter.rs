@@ -27,6 +27,15 @@ impl Reporter {
         self.0.send_modify(|update| update.warnings.push(warning));
     }
 
+    /// Returns whether nobody receives the reports any more.
+    pub(crate) fn is_cancelled(&self) -> bool {
+        self.0.is_closed()
+    }
+
+    pub(crate) fn warnings(&self) -> Vec<String> {
+        self.0.borrow().warnings.clone()
+    }
+
     /// Runs `work` until it ends, or until nobody receives the reports any more.
     pub(crate) async fn unless_cancelled<T>(&self, work: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
         tokio::select! {

@@ -12,57 +12,40 @@ mod tests;
 mod turns;
 pub(super) mod users;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
-use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
 use trierarch_api::snapshot::Change;
 use trierarch_api::transfer::Transfer;
 use trierarch_api::volumes::VOLUMES;
 use trierarch_api::{ObjectKey, Snapshot};
-use trierarch_controllers::{Action, Context, Controller, Plan, Report};
+use trierarch_controllers::events::Recorder;
+use trierarch_controllers::{Context, Decision, Factory, FollowUp, Job, Reconciler};
 
 pub(super) use self::nodes::{choose_node, is_ready};
 use self::plan::{Reached, Step};
 use self::turns::Turns;
 use super::Services;
 
-/// What the controller shares with its tasks.
+/// What a task shares with its operations.
 struct Shared {
     services: Services,
-    turns: Turns,
-    reports: Mutex<Vec<Report>>,
-    alarm: mpsc::UnboundedSender<ObjectKey>,
-}
-
-impl Shared {
-    /// Has the controller record an Event.
-    fn record(&self, report: Report) {
-        self.reports.lock().push(report);
-        let _has_stopped = self.alarm.send(volume_key(""));
-    }
+    turns: Arc<Turns>,
+    recorder: Recorder,
 }
 
 struct Transfers {
-    shared: Arc<Shared>,
-    alarms: Mutex<Option<mpsc::UnboundedReceiver<ObjectKey>>>,
-    /// The tasks by the IDs of their transfers.
-    tasks: Mutex<BTreeMap<String, JoinHandle<()>>>,
+    services: Services,
+    turns: Arc<Turns>,
+    /// The IDs of the transfers that have a task, each with the volumes that have changed since it started.
+    running: BTreeMap<String, BTreeSet<ObjectKey>>,
 }
 
-pub(super) fn controller(services: Services) -> Arc<dyn Controller> {
-    let (alarm, alarms) = mpsc::unbounded_channel();
-    Arc::new(Transfers {
-        shared: Arc::new(Shared {
-            services,
-            turns: Turns::new(),
-            reports: Mutex::default(),
-            alarm,
-        }),
-        alarms: Mutex::new(Some(alarms)),
-        tasks: Mutex::default(),
+pub(super) fn controller(services: Services) -> Factory {
+    Factory::new(move || Transfers {
+        services: services.clone(),
+        turns: Arc::new(Turns::new()),
+        running: BTreeMap::new(),
     })
 }
 
@@ -75,18 +58,18 @@ fn volume_key(name: &str) -> ObjectKey {
     ObjectKey::new(VOLUMES, "", name)
 }
 
-impl Controller for Transfers {
+impl Reconciler for Transfers {
     fn name(&self) -> &'static str {
         "volume-transfer-controller"
     }
 
-    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+    fn all(&mut self, view: &dyn Snapshot) -> Vec<ObjectKey> {
         let volumes = view.list(&VOLUMES, None);
         let transferred = volumes.iter().filter(|volume| Transfer::of(&volume.value()).is_some());
         transferred.map(|volume| volume.key()).collect()
     }
 
-    fn wake(&self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&mut self, change: &Change, view: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         if change.resource != VOLUMES {
             return;
         }
@@ -101,36 +84,50 @@ impl Controller for Transfers {
         }
     }
 
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
-        let mut tasks = self.tasks.lock();
-        // The tasks run on this thread, so none is between its last decision and its end.
-        tasks.retain(|_, task| !task.is_finished());
+    fn decide(&mut self, key: &ObjectKey, context: &Context<'_>) -> Decision {
+        let mut decision = Decision::default();
         let volume = context.view.get(&VOLUMES, "", &key.name);
-        if let Some(transfer) = volume.and_then(|volume| Transfer::of(&volume.value()))
-            && !tasks.contains_key(&transfer.id)
-            && !matches!(
-                plan::next(context.view, &transfer.id, &Reached::Nothing, context.now),
-                Step::Idle
-            )
-        {
-            let task = tokio::spawn(task::run(Arc::clone(&self.shared), transfer.id.clone()));
-            tasks.insert(transfer.id, task);
-        }
-        let reports = std::mem::take(&mut *self.shared.reports.lock());
-        Vec::from_iter(reports.into_iter().map(Action::Record)).into()
-    }
+        let Some(transfer) = volume.and_then(|volume| Transfer::of(&volume.value())) else {
+            return decision;
+        };
 
-    fn alarms(&self) -> Option<mpsc::UnboundedReceiver<ObjectKey>> {
-        self.alarms.lock().take()
+        if let Some(changed) = self.running.get_mut(&transfer.id) {
+            changed.insert(key.clone());
+        } else if !matches!(
+            plan::next(context.view, &transfer.id, &Reached::Nothing, context.now),
+            Step::Idle
+        ) {
+            decision.follow_ups.push(FollowUp::Start(self.job(transfer.id.clone())));
+            self.running.insert(transfer.id, BTreeSet::new());
+        }
+        decision
     }
 
     fn remembered(&self) -> usize {
-        self.tasks.lock().values().filter(|task| !task.is_finished()).count()
+        self.running.len()
     }
 }
 
-impl Drop for Transfers {
-    fn drop(&mut self) {
-        self.tasks.get_mut().values().for_each(JoinHandle::abort);
+impl Transfers {
+    fn job(&self, id: String) -> Job {
+        let services = self.services.clone();
+        let turns = Arc::clone(&self.turns);
+        let task_id = id.clone();
+        let work = move |recorder| {
+            task::run(
+                Arc::new(Shared {
+                    services,
+                    turns,
+                    recorder,
+                }),
+                task_id,
+            )
+        };
+
+        Job::new(work, move |this: &mut Self, _: Option<()>| {
+            // A change may have come between the task's last decision and this message.
+            let changed = this.running.remove(&id).unwrap_or_default();
+            changed.into_iter().map(FollowUp::Reconcile).collect()
+        })
     }
 }

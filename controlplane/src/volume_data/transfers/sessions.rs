@@ -64,7 +64,7 @@ impl Sessions {
                 .await?;
                 let reports = plan::not_copied(&*self.shared.services.local.snapshot(), &job.id, &sent.warnings);
                 for report in reports {
-                    self.shared.record(report);
+                    self.shared.recorder.record(report);
                 }
                 (Reached::Sealed, None)
             }

@@ -135,7 +135,7 @@ async fn apply(shared: &Shared, write: Write) -> Result<(), ApiError> {
         .patch(&write.key, Patch::Merge, write.patch, None)
         .await?;
     if let Some(report) = write.report {
-        shared.record(report);
+        shared.recorder.record(report);
     }
     Ok(())
 }

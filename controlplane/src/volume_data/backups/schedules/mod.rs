@@ -1,23 +1,19 @@
-//! The controller of BackupSchedules. Each attempt runs in a task on the controllers' thread, and so ends with the
-//! leader's term.
+//! The controller of BackupSchedules. Each attempt is a job, which ends with the controller.
 
 mod plan;
 mod retention;
 mod run;
 
 use std::collections::HashMap;
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
-use futures::FutureExt as _;
-use jiff::SignedDuration;
-use parking_lot::Mutex;
-use tokio::sync::{mpsc, oneshot, watch};
+use jiff::{SignedDuration, Timestamp};
+use tokio::sync::watch;
 use trierarch_api::backups::{SCHEDULES, ScheduleSpec, Update};
 use trierarch_api::snapshot::Change;
 use trierarch_api::{Object, ObjectKey, Snapshot, kept};
 use trierarch_controllers::action::StatusWrite;
-use trierarch_controllers::{Action, Context, Controller, Plan, Report};
+use trierarch_controllers::{Action, Context, Decision, Factory, FollowUp, Job, Plan, Reconciler, Report};
 use trierarch_metrics::{Scrape, Source};
 
 use self::plan::{Attempt, Record};
@@ -29,14 +25,11 @@ use crate::volume_data::targets::Redactor;
 
 const REQUEUE_MAX: SignedDuration = SignedDuration::from_hours(24);
 
-type Entries = HashMap<ObjectKey, Entry>;
-
 struct Schedules {
     runner: Arc<Runner>,
-    entries: Arc<Mutex<Entries>>,
-    /// Gets the key of a schedule whose attempt has ended.
-    ended: mpsc::UnboundedSender<ObjectKey>,
-    alarms: Mutex<Option<mpsc::UnboundedReceiver<ObjectKey>>>,
+    entries: HashMap<ObjectKey, Entry>,
+    /// Scrapes read this on other threads.
+    gauges: watch::Sender<HashMap<ObjectKey, Gauges>>,
     _metrics: Arc<Source>,
 }
 
@@ -49,48 +42,48 @@ struct Entry {
 
 /// An attempt, which is cancelled when this is dropped.
 struct Running {
-    reports: watch::Receiver<Update>,
-    result: oneshot::Receiver<Attempt>,
+    _reports: watch::Receiver<Update>,
+    result: Option<Attempt>,
 }
 
-pub(crate) fn controller(services: Services) -> Arc<dyn Controller> {
-    let entries = Arc::<Mutex<Entries>>::default();
-    let measured = Arc::clone(&entries);
-    let metrics = services
-        .server
-        .serve_metrics(Arc::new(move |scrape: &mut Scrape| collect(&measured.lock(), scrape)));
-    let (ended, alarms) = mpsc::unbounded_channel();
-    Arc::new(Schedules {
-        runner: Arc::new(Runner::new(services)),
-        entries,
-        ended,
-        alarms: Mutex::new(Some(alarms)),
-        _metrics: metrics,
+struct Gauges {
+    is_failing: bool,
+    last_success_time: Option<Timestamp>,
+    due_time: Option<Timestamp>,
+}
+
+pub(crate) fn controller(services: Services) -> Factory {
+    Factory::new(move || {
+        let (gauges, published) = watch::channel(HashMap::new());
+        let source = move |scrape: &mut Scrape| collect(&published.borrow(), scrape);
+        Schedules {
+            runner: Arc::new(Runner::new(services.clone())),
+            entries: HashMap::new(),
+            gauges,
+            _metrics: services.server.serve_metrics(Arc::new(source)),
+        }
     })
 }
 
-fn collect(entries: &Entries, scrape: &mut Scrape) {
-    for (key, entry) in entries {
-        let (labels, status) = (
-            [("namespace", key.namespace.as_str()), ("schedule", key.name.as_str())],
-            &entry.record.status,
-        );
+fn collect(schedules: &HashMap<ObjectKey, Gauges>, scrape: &mut Scrape) {
+    for (key, gauges) in schedules {
+        let labels = [("namespace", key.namespace.as_str()), ("schedule", key.name.as_str())];
         scrape
             .gauge(
                 "trierarch_backup_failing",
                 "Whether the last attempt of a backup schedule failed.",
             )
-            .series(&labels, !status.error.is_empty() && !entry.spec.suspend);
+            .series(&labels, gauges.is_failing);
         for (name, help, time) in [
             (
                 "trierarch_backup_last_success_timestamp_seconds",
                 "The time at which the last successful backup of a schedule began.",
-                status.last_success_time,
+                gauges.last_success_time,
             ),
             (
                 "trierarch_backup_due_timestamp_seconds",
                 "The earliest scheduled time for which no backup has succeeded.",
-                status.due_time,
+                gauges.due_time,
             ),
         ] {
             if let Some(time) = time {
@@ -108,8 +101,8 @@ fn spec_of(schedule: &Object) -> ScheduleSpec {
 }
 
 impl Schedules {
-    fn start(&self, schedule: &Object, spec: &ScheduleSpec, view: &dyn Snapshot) -> Running {
-        let key = &schedule.key();
+    fn job(&self, schedule: Arc<Object>, spec: &ScheduleSpec, view: &dyn Snapshot) -> (Running, Job) {
+        let key = schedule.key();
         let order = Order {
             namespace: key.namespace.clone(),
             namespace_uid: kept::namespace_uid(view, &key.namespace),
@@ -117,28 +110,51 @@ impl Schedules {
             schedule: Some((key.name.clone(), spec.clone())),
             tags: retention::tags(&schedule.value(), spec),
         };
-        let ((reporter, reports), (sender, result)) = (Reporter::new(), oneshot::channel());
-        let (runner, ended, key) = (Arc::clone(&self.runner), self.ended.clone(), key.clone());
-        actix_rt::spawn(async move {
-            let attempt = AssertUnwindSafe(Box::pin(runner.attempt(&order, &reporter)))
-                .catch_unwind()
-                .await;
-            let _the_schedule_may_be_deleted = sender.send(attempt.unwrap_or_else(|_panic| Attempt {
-                error: "internal error: see the leader's log".to_owned(),
-                ..Attempt::default()
-            }));
-            let _the_term_may_have_ended = ended.send(key);
-        });
-        Running { reports, result }
+
+        let (reporter, reports) = Reporter::new();
+        let own_reporter = reporter.clone();
+        let runner = Arc::clone(&self.runner);
+        let work = async move {
+            let mut attempt = Box::pin(runner.attempt(&order, &reporter)).await;
+            if reporter.is_cancelled() && attempt.backup.is_some() {
+                runner.save_result(&schedule, std::mem::take(&mut attempt)).await;
+            }
+            attempt
+        };
+
+        let ended = move |this: &mut Self, attempt: Option<Attempt>| {
+            // After a cancellation, the entry belongs to another attempt.
+            let entry = this.entries.get_mut(&key).filter(|_| !own_reporter.is_cancelled());
+            if let Some(running) = entry.and_then(|entry| entry.running.as_mut()) {
+                running.result = Some(attempt.unwrap_or_else(|| Attempt {
+                    error: "internal error: see the leader's log".to_owned(),
+                    ..Attempt::default()
+                }));
+            }
+            vec![FollowUp::Reconcile(key)]
+        };
+
+        let running = Running {
+            _reports: reports,
+            result: None,
+        };
+        (running, Job::new(|_| work, ended).ending_by_itself())
     }
 }
 
 impl Entry {
+    fn gauges(&self) -> Gauges {
+        let status = &self.record.status;
+        Gauges {
+            is_failing: !status.error.is_empty() && !self.spec.suspend,
+            last_success_time: status.last_success_time,
+            due_time: status.due_time,
+        }
+    }
+
     /// Records the result of an attempt that has ended, and returns its Event.
     fn finish(&mut self, schedule: &Object, context: &Context<'_>) -> Option<Report> {
-        let running = self.running.as_mut()?;
-        let mut attempt = running.result.try_recv().ok()?;
-        attempt.warnings.clone_from(&running.reports.borrow().warnings);
+        let mut attempt = self.running.as_mut()?.result.take()?;
         self.running = None;
         attempt.error = Redactor::new(context.view).redact(&attempt.error);
         self.record.finish(attempt, context.now);
@@ -155,18 +171,18 @@ impl Entry {
     }
 }
 
-impl Controller for Schedules {
+impl Reconciler for Schedules {
     fn name(&self) -> &'static str {
         "backup-schedule-controller"
     }
 
-    fn all(&self, view: &dyn Snapshot) -> Vec<ObjectKey> {
-        let mut keys: Vec<ObjectKey> = self.entries.lock().keys().cloned().collect();
+    fn all(&mut self, view: &dyn Snapshot) -> Vec<ObjectKey> {
+        let mut keys: Vec<ObjectKey> = self.entries.keys().cloned().collect();
         keys.extend(view.list(&SCHEDULES, None).iter().map(|schedule| schedule.key()));
         keys
     }
 
-    fn wake(&self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
+    fn wake(&mut self, change: &Change, _: &dyn Snapshot, keys: &mut Vec<ObjectKey>) {
         if change.resource == SCHEDULES {
             keys.extend(
                 change
@@ -178,16 +194,17 @@ impl Controller for Schedules {
         }
     }
 
-    fn decide(&self, key: &ObjectKey, context: &Context<'_>) -> Plan {
-        let (mut entries, now) = (self.entries.lock(), context.now);
+    fn decide(&mut self, key: &ObjectKey, context: &Context<'_>) -> Decision {
+        let now = context.now;
         let schedule = context.view.get(&SCHEDULES, &key.namespace, &key.name);
-        let known = entries.remove(key);
+        let known = self.entries.remove(key);
         let Some(schedule) = schedule.filter(|schedule| schedule.deletion_timestamp.is_none()) else {
-            return Plan::nothing();
+            self.gauges.send_modify(|all| _ = all.remove(key));
+            return Decision::default();
         };
         // If this write is refused, the backups continue without it.
         if let Some(patch) = retention::defaults(&schedule.value()).filter(|_| context.failure.is_none()) {
-            entries.extend(known.map(|entry| (key.clone(), entry)));
+            self.entries.extend(known.map(|entry| (key.clone(), entry)));
             return Action::merge(&schedule, patch).into();
         }
 
@@ -206,26 +223,28 @@ impl Controller for Schedules {
             entry.record.spec_changed();
         }
         let mut plan = Plan::nothing();
+        let mut follow_ups = Vec::new();
         plan.actions
             .extend(entry.finish(&schedule, context).map(Action::Record));
         match entry.record.next_start(&entry.spec).filter(|_| entry.running.is_none()) {
             Some(start) if start <= now => {
                 entry.record.start(now);
-                entry.running = Some(self.start(&schedule, &entry.spec, context.view));
+                let (running, job) = self.job(Arc::clone(&schedule), &entry.spec, context.view);
+                entry.running = Some(running);
+                follow_ups.push(FollowUp::Start(job));
             }
             Some(start) => plan.requeue_in(start.duration_since(now).min(REQUEUE_MAX).unsigned_abs()),
             None => {}
         }
         plan.status = StatusWrite::if_changed(&schedule, &entry.record.status);
-        entries.insert(key.clone(), entry);
-        plan
-    }
 
-    fn alarms(&self) -> Option<mpsc::UnboundedReceiver<ObjectKey>> {
-        self.alarms.lock().take()
+        self.gauges
+            .send_modify(|all| _ = all.insert(key.clone(), entry.gauges()));
+        self.entries.insert(key.clone(), entry);
+        Decision { plan, follow_ups }
     }
 
     fn remembered(&self) -> usize {
-        self.entries.lock().len()
+        self.entries.len()
     }
 }

@@ -4,10 +4,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use jiff::SignedDuration;
-use trierarch_api::backups::{Backup, ScheduleSpec};
+use trierarch_api::backups::{Backup, SCHEDULES, ScheduleSpec};
+use trierarch_api::{Object, Subresource};
 use trierarch_backup::restic::Cause;
+use trierarch_controllers::action::StatusWrite;
 
-use super::plan::Attempt;
+use super::plan::{self, Attempt, Record};
 use super::retention;
 use crate::volume_data::backups::prunes::{self, cause, is_full};
 use crate::volume_data::backups::{Order, Scope, Slots, catalog, list, read_snapshots, remove_unneeded, take};
@@ -32,7 +34,6 @@ impl Runner {
         }
     }
 
-    /// Returns the result without its warnings, which go to the reporter.
     pub(super) async fn attempt(&self, order: &Order, reporter: &Reporter) -> Attempt {
         let mut attempt = Attempt::default();
         if let Err(error) = Box::pin(self.run(order, reporter, &mut attempt.backup)).await {
@@ -43,7 +44,28 @@ impl Runner {
                 "Could not complete a scheduled backup"
             );
         }
+        attempt.warnings = reporter.warnings();
         attempt
+    }
+
+    /// Writes the result of an attempt whose controller has ended, so that the next one does not repeat the backup.
+    pub(super) async fn save_result(&self, schedule: &Object, mut attempt: Attempt) {
+        let local = &self.services.local;
+        let current = local.snapshot().get(&SCHEDULES, &schedule.namespace, &schedule.name);
+        let Some(current) = current.filter(|current| current.uid == schedule.uid) else {
+            return;
+        };
+
+        let now = crate::clock::now();
+        let mut record = Record::new(plan::stored_status(&current.value()), now, now);
+        attempt.error = targets::Redactor::new(&*local.snapshot()).redact(&attempt.error);
+        record.finish(attempt, now);
+
+        if let Some(write) = StatusWrite::if_changed(&current, &record.status)
+            && let Err(error) = Box::pin(local.update(&write.key, write.object, Some(Subresource::Status))).await
+        {
+            tracing::warn!(namespace = schedule.namespace, %error, "Could not record a scheduled backup");
+        }
     }
 
     async fn run(&self, order: &Order, reporter: &Reporter, taken: &mut Option<Backup>) -> anyhow::Result<()> {
@@ -112,7 +134,7 @@ impl Runner {
 
         // The user may have raised the numbers or deleted the schedule while the backup was running.
         let view = self.services.local.snapshot();
-        let schedule = view.get(&trierarch_api::backups::SCHEDULES, &newest.namespace, &newest.schedule);
+        let schedule = view.get(&SCHEDULES, &newest.namespace, &newest.schedule);
         drop(view);
         let Some(schedule) = schedule.filter(|schedule| super::spec_of(schedule) == *spec) else {
             return Ok(());
