@@ -1,12 +1,13 @@
 //! A local cache of a collection, kept up to date by a watch.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures::StreamExt;
 use futures::future::BoxFuture;
+use futures::{FutureExt as _, StreamExt};
 use parking_lot::{Mutex, RwLock};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -26,6 +27,13 @@ use crate::watch::WatchEvent;
 const CONFIRMATION_TIME: Duration = Duration::from_secs(1);
 /// A server sends a bookmark every minute, so a watch that is silent for this long is started again.
 const SILENCE_MAX: Duration = Duration::from_secs(150);
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
+/// Jitter lengthens each pause by up to the same amount again.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+/// The limit while all masters refuse the request. Thousands of nodes would otherwise overload them.
+const MAX_BACKOFF_WHILE_REFUSED: Duration = Duration::from_secs(4);
+/// A watch that lasts this long counts as healthy. The value is longer than a failed connection attempt takes.
+const HEALTHY_WATCH_DURATION: Duration = Duration::from_secs(10);
 
 /// The objects of a collection by `(namespace, name)`.
 pub type Reflected<T> = BTreeMap<(String, String), Arc<T>>;
@@ -62,14 +70,14 @@ impl<T> Shared<T> {
 /// A local cache of a collection, without `managedFields`. Dropping the last clone stops the watch.
 pub struct Reflector<T> {
     shared: Arc<Shared<T>>,
-    _task: Arc<AbortOnDrop>,
+    _task: Option<Arc<AbortOnDrop>>,
 }
 
 impl<T> Clone for Reflector<T> {
     fn clone(&self) -> Self {
         Self {
             shared: Arc::clone(&self.shared),
-            _task: Arc::clone(&self._task),
+            _task: self._task.clone(),
         }
     }
 }
@@ -77,12 +85,61 @@ impl<T> Clone for Reflector<T> {
 /// Sets the contents of a cache that was created with [`Reflector::derive`].
 pub struct Publisher<T>(Arc<Shared<T>>);
 
+impl<T> Clone for Publisher<T> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
 impl<T> Publisher<T> {
     /// Replaces the objects and notifies the readers. The cache becomes ready with the first set that `is_complete`.
     pub fn publish(&self, objects: Reflected<T>, is_complete: bool) {
         self.0.replace(objects);
         self.0.changes.send_modify(|count| *count += u64::from(is_complete));
     }
+}
+
+/// Internal: fills a cache from the masters, for an owner that supervises that work itself.
+#[doc(hidden)]
+pub trait Feed: Send + Sync {
+    /// Waits for the backoff of the previous attempt, and then lists once, or watches until the watch ends.
+    fn attempt(self: Arc<Self>, cursor: Cursor) -> BoxFuture<'static, Cursor>;
+
+    /// Reports the cache as stale until an attempt succeeds.
+    fn mark_interrupted(&self);
+
+    /// Returns the receiver of [`Reflector::changes`].
+    fn changes(&self) -> signal::Receiver<u64>;
+}
+
+/// Internal: what one attempt of a [`Feed`] passes to the next. The default begins with a list.
+#[doc(hidden)]
+pub struct Cursor {
+    /// Why the attempt has failed.
+    pub error: Option<String>,
+    /// The resource version to watch from.
+    version: Option<String>,
+    pause: Option<Duration>,
+    backoff: Duration,
+}
+
+impl Default for Cursor {
+    fn default() -> Self {
+        Self {
+            error: None,
+            version: None,
+            pause: None,
+            backoff: INITIAL_BACKOFF,
+        }
+    }
+}
+
+struct Collection<T> {
+    client: Client,
+    path: String,
+    shared: Arc<Shared<T>>,
+    trim: Box<Trim<T>>,
+    tracked: Tracked,
 }
 
 struct AbortOnDrop(tokio::task::JoinHandle<()>);
@@ -104,23 +161,48 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Reflector<T> {
     /// Starts like [`Reflector::start`], and passes each object to `trim` before it is cached.
     pub fn start_trimmed(client: Client, path: impl Into<String>, trim: Box<Trim<T>>) -> Self {
         let path = path.into();
-        Self::derive(Reflected::new(), |publisher| {
-            Box::pin(list_and_watch(client, path, publisher.0, trim))
-        })
+        let (cache, feed) = Self::with_feed(client, path.clone(), trim);
+        cache.owning(Box::pin(list_and_watch(feed, path)))
     }
 
     /// Creates a cache whose contents a task computes, for example from other caches.
     pub fn derive(initial: Reflected<T>, task: impl FnOnce(Publisher<T>) -> BoxFuture<'static, ()>) -> Self {
+        let (cache, publisher) = Self::detached(initial);
+        cache.owning(task(publisher))
+    }
+
+    /// Internal: creates a cache of the collection at `path`, which changes only while the caller runs the feed.
+    #[doc(hidden)]
+    pub fn with_feed(client: Client, path: String, trim: Box<Trim<T>>) -> (Self, Arc<dyn Feed>) {
+        let (cache, Publisher(shared)) = Self::detached(Reflected::new());
+        let tracked = client.freshness().track(&path);
+        let collection = Collection {
+            client,
+            path,
+            shared,
+            trim,
+            tracked,
+        };
+        (cache, Arc::new(collection))
+    }
+
+    /// Internal: creates a cache that has no task, and whose contents the caller publishes.
+    #[doc(hidden)]
+    pub fn detached(initial: Reflected<T>) -> (Self, Publisher<T>) {
         let shared = Arc::new(Shared {
             objects: RwLock::new(Arc::new(initial)),
             changes: signal::Sender::new(0),
             version: AtomicU64::new(0),
             changed_keys: Mutex::default(),
         });
-        let task = tokio::spawn(task(Publisher(Arc::clone(&shared))));
+        let publisher = Publisher(Arc::clone(&shared));
+        (Self { shared, _task: None }, publisher)
+    }
+
+    fn owning(self, task: BoxFuture<'static, ()>) -> Self {
         Self {
-            shared,
-            _task: Arc::new(AbortOnDrop(task)),
+            shared: self.shared,
+            _task: Some(Arc::new(AbortOnDrop(tokio::spawn(task)))),
         }
     }
 
@@ -138,6 +220,12 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Reflector<T> {
             keys.unwrap_or_else(|| objects.keys().cloned().collect()),
             Arc::clone(&objects),
         )
+    }
+
+    /// Internal: makes the next [`Reflector::take_changes`] return all keys, for a reader that has lost its state.
+    #[doc(hidden)]
+    pub fn reset_changes(&self) {
+        *self.shared.changed_keys.lock() = None;
     }
 
     /// Returns one object from the cache.
@@ -169,69 +257,99 @@ impl<T: DeserializeOwned + Send + Sync + 'static> Reflector<T> {
     }
 }
 
-/// Lists and watches forever. After a failure, it backs off from 50 ms, with jitter.
-async fn list_and_watch<T: DeserializeOwned + Send + Sync>(
-    client: Client,
-    path: String,
-    shared: Arc<Shared<T>>,
-    trim: Box<Trim<T>>,
-) {
-    const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
-    /// Jitter lengthens each pause by up to the same amount again.
-    const MAX_BACKOFF: Duration = Duration::from_secs(1);
-    /// The limit while all masters refuse the request. Thousands of nodes would otherwise overload them.
-    const MAX_BACKOFF_WHILE_REFUSED: Duration = Duration::from_secs(4);
-    /// A watch that lasts this long counts as healthy. The value is longer than a failed connection attempt takes.
-    const HEALTHY_WATCH_DURATION: Duration = Duration::from_secs(10);
-    let mut backoff = INITIAL_BACKOFF;
-    let mut version: Option<String> = None;
-    let tracked = client.freshness().track(&path);
+/// Lists and watches forever. After a panic, the cache counts as stale until it has been listed again.
+async fn list_and_watch(feed: Arc<dyn Feed>, path: String) {
+    let mut cursor = Cursor::default();
     loop {
-        let (started_at, is_watch) = (tokio::time::Instant::now(), version.is_some());
-        let outcome = match version.take() {
-            None => list(&client, &path, &shared, &*trim, &tracked).await,
-            Some(from_version) => watch(&client, &path, from_version, &shared, &*trim, &tracked, &mut backoff).await,
-        };
-        // Only a watch that delivers events or stays open resets the backoff. This prevents a busy loop against a
-        // server that serves lists but closes every watch immediately.
-        if is_watch && started_at.elapsed() > HEALTHY_WATCH_DURATION {
-            backoff = INITIAL_BACKOFF;
-        }
-        let has_failed = outcome.is_err();
-        let is_refused = outcome
-            .as_ref()
-            .is_err_and(|failure| failure.error.reason() == Some(Reason::ServiceUnavailable));
-        let backoff_max = if is_refused {
-            MAX_BACKOFF_WHILE_REFUSED
-        } else {
-            MAX_BACKOFF
-        };
-        version = outcome.map_or_else(
-            |WatchFailure {
-                 error,
-                 resume_version: resume,
-             }| {
+        let attempt = AssertUnwindSafe(Arc::clone(&feed).attempt(cursor));
+        cursor = attempt.catch_unwind().await.unwrap_or_else(|_panic| {
+            tracing::warn!(path, "List or watch panicked and will be restarted");
+            feed.mark_interrupted();
+            Cursor {
+                pause: Some(MAX_BACKOFF),
+                ..Cursor::default()
+            }
+        });
+    }
+}
+
+impl<T: DeserializeOwned + Send + Sync + 'static> Feed for Collection<T> {
+    fn attempt(self: Arc<Self>, cursor: Cursor) -> BoxFuture<'static, Cursor> {
+        Box::pin(async move {
+            let Self {
+                client,
+                path,
+                shared,
+                trim,
+                tracked,
+            } = &*self;
+            if let Some(pause) = cursor.pause {
+                back_off(client, pause).await;
+            }
+
+            let started_at = tokio::time::Instant::now();
+            let is_watch = cursor.version.is_some();
+            let mut backoff = cursor.backoff;
+            let outcome = match cursor.version {
+                None => list::<T>(client, path, shared, &**trim, tracked).await,
+                Some(version) => watch::<T>(client, path, version, shared, &**trim, tracked, &mut backoff).await,
+            };
+
+            // Only a watch that delivers events or stays open resets the backoff. This prevents a busy loop against a
+            // server that serves lists but closes every watch immediately.
+            if is_watch && started_at.elapsed() > HEALTHY_WATCH_DURATION {
+                backoff = INITIAL_BACKOFF;
+            }
+            if let Err(WatchFailure { error, .. }) = &outcome {
                 tracing::debug!(path, %error, "List or watch failed");
                 tracked.failed(error.to_string(), error.reason());
-                if error.reason() == Some(Reason::TooManyRequests) {
-                    backoff = MAX_BACKOFF;
-                }
-                resume
+            }
+            Cursor::after(outcome, is_watch, backoff)
+        })
+    }
+
+    fn mark_interrupted(&self) {
+        self.tracked.failed("its task has crashed".to_owned(), None);
+    }
+
+    fn changes(&self) -> signal::Receiver<u64> {
+        self.shared.changes.subscribe()
+    }
+}
+
+impl Cursor {
+    /// Decides how to continue. Only a successful list is followed by no pause.
+    fn after(outcome: Result<String, WatchFailure>, is_watch: bool, backoff: Duration) -> Self {
+        let error = outcome.as_ref().err().map(|failure| &failure.error);
+        let (backoff, backoff_max) = match error.and_then(Error::reason) {
+            Some(Reason::ServiceUnavailable) => (backoff, MAX_BACKOFF_WHILE_REFUSED),
+            Some(Reason::TooManyRequests) => (MAX_BACKOFF, MAX_BACKOFF),
+            _ => (backoff, MAX_BACKOFF),
+        };
+        let must_pause = is_watch || error.is_some();
+
+        Self {
+            error: error.map(ToString::to_string),
+            version: outcome.map_or_else(|failure| failure.resume_version, Some),
+            pause: must_pause.then_some(backoff.min(backoff_max)),
+            backoff: if must_pause {
+                backoff::doubled(backoff, backoff_max)
+            } else {
+                backoff
             },
-            Some,
-        );
-        if has_failed || is_watch {
-            // All clients of a master fail at the same moment, and must not retry together.
-            let pause = backoff.min(backoff_max).mul_f64(rand::random_range(1.0..=2.0));
-            // Another request, such as the renewal of a node's Lease, may be the first to find that the masters are back.
-            // The masters may also refuse only this collection, so that shortens the pause but does not remove it.
-            let masters_are_back = async {
-                tokio::join!(client.failover().outage_ended(), tokio::time::sleep(MAX_BACKOFF));
-            };
-            let _paused = tokio::time::timeout(pause, masters_are_back).await;
-            backoff = backoff::doubled(backoff, backoff_max);
         }
     }
+}
+
+async fn back_off(client: &Client, pause: Duration) {
+    // All clients of a master fail at the same moment, and must not retry together.
+    let pause = pause.mul_f64(rand::random_range(1.0..=2.0));
+    // Another request, such as the renewal of a node's Lease, may be the first to find that the masters are back.
+    // The masters may also refuse only this collection, so that shortens the pause but does not remove it.
+    let masters_are_back = async {
+        tokio::join!(client.failover().outage_ended(), tokio::time::sleep(MAX_BACKOFF));
+    };
+    let _paused = tokio::time::timeout(pause, masters_are_back).await;
 }
 
 struct WatchFailure {
@@ -321,7 +439,7 @@ async fn watch<T: DeserializeOwned + Send + Sync>(
             Ok(event) => event,
             Err(error) => return Err(watch_failure(error, version)),
         };
-        *backoff = Duration::from_millis(50);
+        *backoff = INITIAL_BACKOFF;
         if let Some(event_version) = event.object()["metadata"]["resourceVersion"].as_str() {
             version = event_version.to_owned();
         }
@@ -522,6 +640,23 @@ mod tests {
         respond(&listener, &events.map(|(kind, object)| event(kind, object)).concat()).await;
         respond(&listener, "").await;
         assert_eq!(state(), ["a=3 b=2", "b"]);
+    }
+
+    #[tokio::test]
+    async fn a_panic_makes_the_cache_stale_until_it_is_listed_again() {
+        let (listener, client, untrimmed) = start::<Value>().await;
+        drop(untrimmed);
+        let mut report = client.freshness().subscribe();
+        let trim = |thing: &mut Value| assert_ne!(thing["metadata"]["name"], "bad");
+        let reflector = Reflector::<Value>::start_trimmed(client, "/things", Box::new(trim));
+
+        respond(&listener, r#"{"items":[{"metadata":{"name":"bad"}}]}"#).await;
+        report.wait_for(|report| !report.stale.is_empty()).await.unwrap();
+
+        respond(&listener, r#"{"items":[{"metadata":{"name":"good"}}]}"#).await;
+        reflector.ready().await;
+        assert!(reflector.get("", "good").is_some());
+        assert!(report.borrow().stale.is_empty());
     }
 
     #[tokio::test]
