@@ -12,6 +12,9 @@ use crate::values::conditions::HasConditions;
 pub const NETWORK_UNAVAILABLE: &str = "NetworkUnavailable";
 /// The condition for problems that leave most pods unaffected. It has no effect on scheduling.
 pub const DEGRADED: &str = "Degraded";
+/// Internal: the condition for an agent's components that keep failing or are stalled. It does not affect scheduling.
+#[doc(hidden)]
+pub const COMPONENTS_FAILING: &str = "ComponentsFailing";
 
 /// A part of its job that a node cannot do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -41,6 +44,8 @@ pub enum Problem {
     EncryptionFailed,
     /// The tunnel works, but the node cannot replace its key, or shares its address with another Node.
     EncryptionImpaired,
+    /// Some components of the agent keep failing, or have stopped making progress.
+    ComponentsFailing,
 }
 
 impl Problem {
@@ -53,6 +58,7 @@ impl Problem {
         Self::RoutesFailed,
         Self::EncryptionFailed,
         Self::DnsFailed,
+        Self::ComponentsFailing,
         Self::ProxyFailed,
         Self::WatchFailed,
         Self::ObjectsSkipped,
@@ -79,7 +85,7 @@ impl Problem {
 
     /// Returns whether the problem keeps new pods away from the node.
     pub fn is_blocking(self) -> bool {
-        self.condition() != DEGRADED
+        !matches!(self.condition(), DEGRADED | COMPONENTS_FAILING)
     }
 
     /// Returns the message of the condition in which a Node reports this problem, if it does.
@@ -124,6 +130,7 @@ impl Problem {
                 DEGRADED,
                 "cannot use one of the cluster's IP families",
             ),
+            Self::ComponentsFailing => ("ComponentsFailing", COMPONENTS_FAILING, "has unhealthy components"),
             Self::WatchFailed => ("WatchFailed", DEGRADED, "cannot watch some objects"),
             Self::ObjectsSkipped => ("ObjectsSkipped", DEGRADED, "cannot decode some objects"),
             Self::PolicyPeersIgnored => (
