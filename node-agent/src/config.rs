@@ -11,7 +11,18 @@ use rustls::server::ResolvesServerCert;
 use trierarch_client::Client;
 use trierarch_network::Cidr;
 
-/// Everything [`crate::run`] needs. The caller is already inside the node's namespaces.
+/// Internal: everything that the agent needs to run. The caller is already inside the node's namespaces.
+///
+/// A new setting becomes a field of this struct, because the types of `node` and `extras` are released.
+#[doc(hidden)]
+pub struct Config {
+    pub node: AgentConfig,
+    pub extras: AgentExtras,
+    /// The identity whose certificates the agent renews. Without one, the caller renews them.
+    pub identity: Option<crate::node::bootstrap::Identity>,
+}
+
+/// The node's name, directories, credentials and capacity.
 #[derive(Clone)]
 pub struct AgentConfig {
     /// Name of the Node object.
@@ -79,7 +90,7 @@ pub struct AgentConfig {
     pub host_firewall: HostFirewall,
 }
 
-/// The further settings for [`crate::run::run_with`].
+/// The node's settings for IP families and proxies.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct AgentExtras {

@@ -45,6 +45,8 @@ pub struct NodeContext {
     /// The cluster's latest settings. They are updated before the pod network uses the pod CIDRs that came with them.
     pub(crate) network_settings: watch::Sender<trierarch_api::cluster_network::ClusterNetwork>,
     pub(crate) extras: crate::config::AgentExtras,
+    /// The agent's supervised components, with their states.
+    pub(crate) components: trierarch_supervision::Components,
     pub(crate) devices: Arc<crate::devices::manager::Devices>,
     pub(crate) dns_inquiries: crate::network::dns::Inquiries,
     /// Whether the routes are in place that keep pod traffic from leaving unencrypted.

@@ -78,9 +78,217 @@ pub(crate) mod kubelet_sweep {
     pub use crate::kubelet::effects::sweep::unrecorded_runs as strays;
 }
 
+#[allow(deprecated, reason = "the adapters build on each other")]
+pub(crate) mod run {
+    use std::io;
+    use std::net::{IpAddr, Ipv6Addr};
+    use std::path::PathBuf;
+
+    use futures::FutureExt as _;
+    use tokio::sync::oneshot;
+
+    use crate::config::{AgentConfig, AgentExtras, Config};
+    use crate::error::{AgentError, RunError};
+
+    /// The usual size of a main thread's stack.
+    const STACK_BYTES: usize = 8 << 20;
+
+    /// Runs the node until `shutdown` completes. Pods keep running, and the next agent adopts them.
+    ///
+    /// # Errors
+    /// Returns an [`AgentError`] if the agent cannot start.
+    #[deprecated = "run `trierarch agent`"]
+    pub async fn run(config: AgentConfig, shutdown: impl Future<Output = ()>) -> Result<(), AgentError> {
+        run_with(config, AgentExtras::default(), shutdown).await
+    }
+
+    /// Like [`run`], with further settings.
+    ///
+    /// # Errors
+    /// Returns an [`AgentError`] if the agent cannot start.
+    #[deprecated = "run `trierarch agent`"]
+    pub async fn run_with(
+        config: AgentConfig,
+        extras: AgentExtras,
+        shutdown: impl Future<Output = ()>,
+    ) -> Result<(), AgentError> {
+        let path = config.data_dir.clone();
+        let port = config.streaming_address.port();
+        let config = Config {
+            node: config,
+            extras,
+            identity: None,
+        };
+        match on_own_thread(config, shutdown).await {
+            Ok(outcome) => outcome.map_err(|error| released_error(error, path, port)),
+            Err(source) => Err(AgentError::Directory { path, source }),
+        }
+    }
+
+    /// The caller's runtime may have no actix system.
+    async fn on_own_thread(config: Config, shutdown: impl Future<Output = ()>) -> io::Result<Result<(), RunError>> {
+        let (stop, stopped) = oneshot::channel::<()>();
+        let (done, mut outcome) = oneshot::channel::<io::Result<Result<(), RunError>>>();
+        let thread = std::thread::Builder::new().name("agent".to_owned());
+        thread.stack_size(STACK_BYTES).spawn(move || {
+            let agent = crate::run::run_agent(config, stopped.map(drop).boxed_local());
+            let system = trierarch_supervision::runtime().map(|runtime| actix::System::with_tokio_rt(|| runtime));
+            let _the_caller_may_be_gone = done.send(system.map(|system| system.block_on(agent)));
+        })?;
+
+        tokio::select! {
+            ended = &mut outcome => return ended.map_err(io::Error::other)?,
+            () = shutdown => drop(stop),
+        }
+        outcome.await.map_err(io::Error::other)?
+    }
+
+    /// Chooses the variant that earlier releases returned. [`AgentError`] cannot get new ones.
+    fn released_error(error: RunError, path: PathBuf, port: u16) -> AgentError {
+        let ip: IpAddr = match error {
+            RunError::Resource(error) => return error,
+            RunError::NameTaken {
+                name,
+                holder: IpAddr::V4(address),
+            } => return AgentError::NameTaken { name, address },
+            RunError::NameTaken { .. } => Ipv6Addr::UNSPECIFIED.into(),
+            RunError::MissingAddress { family } => family.unspecified(),
+            _ => {
+                let source = io::Error::other(error);
+                return AgentError::Directory { path, source };
+            }
+        };
+        AgentError::Streaming {
+            address: (ip, port).into(),
+            source: io::Error::other(error),
+        }
+    }
+}
+
+pub(crate) mod threads {
+    /// Creates a single-threaded runtime whose blocking pool shrinks again after a burst of work.
+    ///
+    /// # Errors
+    /// Returns an error if the runtime's file descriptors cannot be opened.
+    #[deprecated = "moved to `trierarch_supervision`"]
+    pub fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
+        trierarch_supervision::runtime()
+    }
+}
+
+impl crate::events::Recorder {
+    /// Starts an unsupervised task that writes events. The task stops when the last clone is dropped.
+    pub fn start(client: trierarch_client::Client, node: String) -> Self {
+        let (recorder, backlog) = Self::with_backlog(client, node);
+        crate::task::spawn(async move {
+            let reporter = trierarch_supervision::Reporter::default();
+            while let Some(batch) = std::sync::Arc::clone(&backlog).next_batch().await {
+                backlog.write_batch(batch, &reporter).await;
+            }
+        });
+        recorder
+    }
+}
+
+pub(crate) mod node_lease {
+    use tokio::sync::watch;
+    use trierarch_supervision::{Child, Components, Tree};
+
+    use crate::config::AgentConfig;
+    use crate::node::lease::{Input, Lease};
+    use crate::node::pings::Pings;
+
+    /// A thread that renews the Lease. Dropping this handle stops the thread.
+    pub struct LeaseThread {
+        _tree: Tree,
+    }
+
+    impl LeaseThread {
+        /// Starts renewing the node's Lease. The Lease also reports `applied`, the EndpointSlice revision that the
+        /// node's Service rules reflect.
+        ///
+        /// # Errors
+        /// Returns an error if the thread cannot be created.
+        #[deprecated = "the agent supervises this component"]
+        pub fn start(config: &AgentConfig, applied: watch::Receiver<Option<u64>>) -> std::io::Result<Self> {
+            let input = Input::new(config, applied, Pings::default());
+            let children = move || vec![Child::new::<Lease>("lease", input.clone())];
+            let components = Components::default();
+            let _tree = components.start_thread("node-lease", children);
+
+            let fatal = futures::FutureExt::now_or_never(components.fatal());
+            fatal.map_or(Ok(Self { _tree }), |fatal| Err(std::io::Error::other(fatal)))
+        }
+    }
+}
+
+#[allow(deprecated, reason = "the adapters build on each other")]
 pub(crate) mod node_status {
+    use std::sync::Arc;
+
+    use serde_json::{Value, json};
+    use trierarch_supervision::{Child, run_alone};
+
     #[deprecated = "renamed to `sync_status`"]
-    pub use crate::node::status::sync_status as keep_status;
+    pub use self::sync_status as keep_status;
+    use crate::config::AgentConfig;
+    use crate::context::NodeContext;
+    use crate::node::status_writer::StatusWriter;
+
+    /// Registers the node and returns the stored object. Retries until a master responds.
+    #[deprecated = "the agent supervises this component"]
+    pub async fn register(config: &AgentConfig) -> Value {
+        crate::node::registration::register(config, json!({}), |_failure| {}).await
+    }
+
+    /// Keeps the Node's status up to date, and registers the node again if it has been deleted.
+    #[deprecated = "the agent supervises this component"]
+    pub async fn sync_status(context: Arc<NodeContext>) {
+        run_alone(move || vec![Child::new::<StatusWriter>("node-status", Arc::clone(&context))]).await;
+    }
+}
+
+pub(crate) mod shutdown {
+    /// Stops the pods of a node whose agent is not running.
+    ///
+    /// # Errors
+    /// Returns an error if the node's containers cannot be read. No container has been stopped then.
+    #[deprecated = "use `stop_without_agent_at`"]
+    pub async fn stop_without_agent(
+        data_dir: &std::path::Path,
+        cgroup_parent: String,
+        node_ip: std::net::Ipv4Addr,
+        limit: Option<std::time::Duration>,
+        progress: impl FnMut(Vec<String>),
+    ) -> anyhow::Result<()> {
+        crate::shutdown::stop_without_agent_at(data_dir, cgroup_parent, node_ip.into(), limit, progress).await
+    }
+}
+
+pub(crate) mod streaming_server {
+    use std::sync::Arc;
+
+    use k8s_openapi::api::core::v1::Pod;
+    use trierarch_client::Reflector;
+    use trierarch_supervision::Reporter;
+
+    use crate::streaming::server::{Listener, Server, accept_connections, open};
+    use crate::{AgentConfig, AgentError, StorageContext};
+
+    /// Opens the streaming port.
+    ///
+    /// # Errors
+    /// Returns an error if the address cannot be bound, or if the CA certificate is invalid.
+    #[deprecated = "the agent supervises this component"]
+    pub async fn bind(config: &AgentConfig) -> Result<Listener, AgentError> {
+        open(config, &[])
+    }
+
+    /// Accepts and serves connections until the future is dropped.
+    #[deprecated = "the agent supervises this component"]
+    pub async fn serve(context: Arc<StorageContext>, pods: Reflector<Pod>, listener: Listener) {
+        match accept_connections(Server::new(context, pods, listener), Reporter::default()).await {}
+    }
 }
 
 pub(crate) mod streaming_remote {
@@ -108,15 +316,54 @@ pub(crate) mod streaming_websocket {
     }
 }
 
-impl crate::node::bootstrap::Identity {
-    #[deprecated = "renamed to `rotate_client_certificate`"]
-    pub async fn keep_client_certificate(self) {
-        self.rotate_client_certificate().await
-    }
+#[allow(deprecated, reason = "the adapters build on each other")]
+mod node_bootstrap {
+    use std::sync::Arc;
 
-    #[deprecated = "renamed to `rotate_serving_certificate`"]
-    pub async fn keep_serving_certificate(self) {
-        self.rotate_serving_certificate().await
+    use trierarch_supervision::{Child, run_alone};
+
+    use crate::node::bootstrap::{BootstrapError, Identity, Join};
+    use crate::node::renewal::{ClientCertificate, ServingCertificate};
+
+    impl Identity {
+        /// Joins the cluster, with a token that the operator has supplied just now.
+        ///
+        /// # Errors
+        /// Returns the same errors as [`Identity::obtain_with`].
+        #[deprecated = "use `obtain_with`"]
+        pub async fn obtain(join: Join) -> Result<Self, BootstrapError> {
+            Self::obtain_with(join, crate::clock::now()).await
+        }
+
+        /// Renews the client certificate when it is due or the masters have another CA, until the future is dropped.
+        #[deprecated = "the agent supervises this component"]
+        pub async fn rotate_client_certificate(self) {
+            let identity = Arc::new(self);
+            run_alone(move || vec![Child::new::<ClientCertificate>("client-certificate", identity.clone())]).await;
+        }
+
+        /// Requests the serving certificate and renews it whenever it is due, until the future is dropped.
+        #[deprecated = "the agent supervises this component"]
+        pub async fn rotate_serving_certificate(self) {
+            let identity = Arc::new(self);
+            run_alone(move || {
+                vec![Child::new::<ServingCertificate>(
+                    "serving-certificate",
+                    identity.clone(),
+                )]
+            })
+            .await;
+        }
+
+        #[deprecated = "renamed to `rotate_client_certificate`"]
+        pub async fn keep_client_certificate(self) {
+            self.rotate_client_certificate().await
+        }
+
+        #[deprecated = "renamed to `rotate_serving_certificate`"]
+        pub async fn keep_serving_certificate(self) {
+            self.rotate_serving_certificate().await
+        }
     }
 }
 

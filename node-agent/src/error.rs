@@ -2,6 +2,8 @@
 
 use std::net::IpAddr;
 
+use crate::network::addressing::MissingAddress;
+
 /// An error that prevents the agent from running. Errors of individual pods never stop the agent.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
@@ -31,25 +33,23 @@ pub enum AgentError {
     Tls(#[source] rustls::Error),
 }
 
-impl AgentError {
-    pub(crate) fn name_taken(name: String, holder: IpAddr, port: u16) -> Self {
-        match holder {
-            IpAddr::V4(address) => Self::NameTaken { name, address },
-            IpAddr::V6(_) => Self::unusable_address(
-                std::net::Ipv6Addr::UNSPECIFIED.into(),
-                port,
-                name_taken_message(&name, holder),
-            ),
-        }
-    }
-
-    /// Says why the node cannot serve at an address. The enum is released, so it cannot get a variant for that.
-    pub(crate) fn unusable_address(ip: IpAddr, port: u16, why: impl std::fmt::Display) -> Self {
-        Self::Streaming {
-            address: (ip, port).into(),
-            source: std::io::Error::other(why.to_string()),
-        }
-    }
+/// Internal: the reason why the agent could not start, or had to stop.
+#[doc(hidden)]
+#[derive(Debug, thiserror::Error)]
+pub enum RunError {
+    /// A directory, the runtime, the image store or the streaming port cannot be used.
+    #[error(transparent)]
+    Resource(#[from] AgentError),
+    #[error("{}", MissingAddress(*family))]
+    MissingAddress { family: trierarch_network::Family },
+    #[error("{}", name_taken_message(name, *holder))]
+    NameTaken { name: String, holder: IpAddr },
+    #[error("cannot start the container runtime")]
+    RuntimePanicked(#[source] tokio::task::JoinError),
+    #[error("cannot create the HTTP client for probes")]
+    HttpClient(#[source] reqwest::Error),
+    #[error("the agent has stopped, but its pods keep running, and the next agent adopts them")]
+    Fatal(#[source] trierarch_supervision::Fatal),
 }
 
 fn name_taken_message(name: &str, holder: IpAddr) -> String {

@@ -1,11 +1,15 @@
 //! Records Kubernetes Events in the background, and counts repeated ones.
 
 use std::collections::HashMap;
+use std::sync::Arc;
+use std::time::Duration;
 
+use futures::FutureExt as _;
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use trierarch_client::{Client, PatchKind};
+use trierarch_supervision::{self as supervision, Component, Reporter, StartError};
 
 use crate::{clock, live};
 
@@ -49,12 +53,42 @@ pub struct Recorder {
     queue: mpsc::Sender<Job>,
 }
 
+/// The receiving side of a [`Recorder`]. It outlives a restart of the [`EventWriter`], so that queued events are still
+/// written, and a repetition does not become a second Event.
+pub(crate) struct Backlog {
+    client: Client,
+    node: String,
+    /// Serves only to measure the queue.
+    queue: mpsc::WeakSender<Job>,
+    jobs: Mutex<mpsc::Receiver<Job>>,
+    written: Mutex<WrittenEvents>,
+}
+
+/// The jobs that are written together.
+pub(crate) struct Batch(Vec<Job>);
+
+/// Writes the queued events. A crash loses the batch in progress.
+pub(crate) struct EventWriter(Arc<Backlog>);
+
+pub(crate) enum Message {
+    /// Events were taken from the queue.
+    Received(Batch),
+    /// The last recorder was dropped.
+    Closed,
+}
+
 impl Recorder {
-    /// Starts the task that writes events. The task stops when the last clone is dropped.
-    pub fn start(client: Client, node: String) -> Self {
-        let (queue, drafts) = mpsc::channel(QUEUE_CAPACITY);
-        tokio::spawn(write_all(client, node, drafts));
-        Self { queue }
+    /// Creates a recorder, and the input of the component that writes its events.
+    pub(crate) fn with_backlog(client: Client, node: String) -> (Self, Arc<Backlog>) {
+        let (queue, jobs) = mpsc::channel(QUEUE_CAPACITY);
+        let backlog = Backlog {
+            client,
+            node,
+            queue: queue.downgrade(),
+            jobs: Mutex::new(jobs),
+            written: Mutex::default(),
+        };
+        (Self { queue }, Arc::new(backlog))
     }
 
     /// Records an event about a pod, or about one of its containers.
@@ -136,9 +170,47 @@ impl Recorder {
 /// The name of the event that was written for each key, and its count.
 type WrittenEvents = HashMap<String, (String, u32)>;
 
-async fn write_all(client: Client, node: String, mut jobs: mpsc::Receiver<Job>) {
-    let (mut seen, mut batch) = (WrittenEvents::new(), Vec::new());
-    while jobs.recv_many(&mut batch, BATCH_SIZE).await > 0 {
+impl Component for EventWriter {
+    type Input = Arc<Backlog>;
+    type Message = Message;
+
+    /// Without masters, all requests of a batch may time out one after the other.
+    const TIME_LIMIT: Duration = Duration::from_secs(3600);
+
+    async fn start(backlog: Arc<Backlog>, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        let queue = backlog.queue.clone();
+        actor.measure_queue(move || queue.upgrade().map_or(0, |queue| QUEUE_CAPACITY - queue.capacity()));
+
+        let writer = Self(backlog);
+        writer.receive(actor);
+        Ok(writer)
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        if let Message::Received(batch) = message {
+            self.0.write_batch(batch, actor).await;
+            self.receive(actor);
+        }
+    }
+}
+
+impl EventWriter {
+    fn receive(&self, actor: &supervision::Context<Message>) {
+        let batch = Arc::clone(&self.0).next_batch();
+        actor.wait_for(batch.map(|batch| batch.map_or(Message::Closed, Message::Received)));
+    }
+}
+
+impl Backlog {
+    /// Waits for events. Returns `None` once the last recorder was dropped.
+    pub(crate) async fn next_batch(self: Arc<Self>) -> Option<Batch> {
+        let mut jobs = Vec::new();
+        let count = self.jobs.lock().await.recv_many(&mut jobs, BATCH_SIZE).await;
+        (count > 0).then_some(Batch(jobs))
+    }
+
+    pub(crate) async fn write_batch(&self, batch: Batch, reporter: &Reporter) {
+        let mut seen = self.written.lock().await;
         if seen.len() > CACHED_KEYS_MAX {
             seen.clear();
         }
@@ -146,7 +218,7 @@ async fn write_all(client: Client, node: String, mut jobs: mpsc::Receiver<Job>) 
         // the store's fsyncs.
         let mut by_object: HashMap<String, Vec<(String, PendingEvent)>> = HashMap::new();
         let mut deleted_prefixes = Vec::new();
-        for job in batch.drain(..) {
+        for job in batch.0 {
             let draft = match job {
                 Job::Write(draft) => draft,
                 Job::Forget(uid) => {
@@ -160,11 +232,16 @@ async fn write_all(client: Client, node: String, mut jobs: mpsc::Receiver<Job>) 
         let writes = by_object.into_values().map(|drafts| {
             let mut object_events: WrittenEvents =
                 drafts.iter().filter_map(|(key, _)| seen.remove_entry(key)).collect();
-            let (client, node) = (&client, &node);
             async move {
                 for (key, draft) in drafts {
                     let before = object_events.remove(&key);
-                    object_events.extend(write(client, node, draft, before).await.map(|written| (key, written)));
+                    match write(&self.client, &self.node, draft, before).await {
+                        Ok(written) => {
+                            object_events.insert(key, written);
+                            reporter.succeeded();
+                        }
+                        Err(error) => reporter.note_error(&error),
+                    }
                 }
                 object_events
             }
@@ -184,7 +261,7 @@ async fn write(
     node: &str,
     draft: PendingEvent,
     before: Option<(String, u32)>,
-) -> Option<(String, u32)> {
+) -> Result<(String, u32), trierarch_client::Error> {
     let (now, collection) = (k8s_time(), format!("/api/v1/namespaces/{}/events", draft.namespace));
     if let Some((name, count)) = before {
         let patch = json!({"count": count + 1, "lastTimestamp": now});
@@ -193,7 +270,7 @@ async fn write(
             .await
             .is_ok()
         {
-            return Some((name, count + 1));
+            return Ok((name, count + 1));
         }
     }
     let name = format!(
@@ -209,11 +286,38 @@ async fn write(
     let created = client.create::<Value>(&collection, &event).await;
     created
         .inspect_err(|error| tracing::debug!(reason = draft.reason, %error, "Could not write an event"))
-        .ok()
         .map(|_| (name, 1))
 }
 
 fn k8s_time() -> String {
     let now = clock::now();
     jiff::Timestamp::from_second(now.as_second()).unwrap_or(now).to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use trierarch_supervision::{Child, Components};
+
+    use super::*;
+
+    #[actix::test]
+    async fn a_repetition_after_a_crash_is_counted_in_the_same_event() {
+        let (sender, mut methods) = mpsc::unbounded_channel();
+        let client = crate::kubelet::tests::fake_api(move |request| {
+            sender.send(request.method().clone()).unwrap();
+            async { json!({}) }
+        })
+        .await;
+        let (recorder, backlog) = Recorder::with_backlog(client, "n1".to_owned());
+        let components = Components::default();
+        let _tree = components.start(vec![Child::new::<EventWriter>("events", Arc::clone(&backlog))]);
+
+        recorder.node("n1", false, "Tested", "once more");
+        assert_eq!(methods.recv().await, Some(http::Method::POST));
+        assert_eq!(backlog.written.lock().await.len(), 1);
+
+        assert!(components.crash("events"));
+        recorder.node("n1", false, "Tested", "once more");
+        assert_eq!(methods.recv().await, Some(http::Method::PATCH));
+    }
 }

@@ -7,8 +7,9 @@
 //!
 //! Start reading at [`kubelet::decide::pod_actions`] (decides the next step for a pod), then
 //! [`kubelet::decide::pod_status`] (computes the status), then [`kubelet::worker`] (executes the steps), then
-//! [`mod@run`] (starts the components).
+//! `tree.rs` (declares the components).
 
+mod caches;
 mod changes;
 pub mod clock;
 pub mod config;
@@ -34,12 +35,14 @@ mod storage;
 pub mod streaming;
 pub mod task;
 pub mod threads;
+mod tree;
 mod typed;
 
 pub use config::AgentConfig;
 pub use error::AgentError;
-pub use run::run;
 pub use storage::context::StorageContext;
 pub use storage::sessions::restic::sandbox::run as run_confined_restic;
 
 pub use crate::deprecated::root::*;
+#[allow(deprecated, reason = "this path is released too")]
+pub use crate::deprecated::run::run;

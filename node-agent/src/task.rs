@@ -9,9 +9,10 @@ use tokio::task::{JoinError, JoinHandle};
 pub struct Task(JoinHandle<()>);
 
 impl Task {
-    /// Starts a task.
+    /// Starts a task. If a component is the caller, a panic of the task is a crash of that component.
     pub fn spawn(work: impl Future<Output = ()> + Send + 'static) -> Self {
-        Self(spawn(work))
+        let work: BoxFuture<'static, ()> = Box::pin(work);
+        Self(tokio::spawn(trierarch_supervision::linked(work)))
     }
 }
 
@@ -21,7 +22,7 @@ impl Drop for Task {
     }
 }
 
-/// Like [`tokio::spawn`].
+/// Starts a task that belongs to no component, such as one that serves a connection.
 pub(crate) fn spawn(work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     tokio::spawn(Box::pin(work) as BoxFuture<'static, ()>)
 }
@@ -35,11 +36,12 @@ pub(crate) fn spawn_unless_exiting(work: impl Future<Output = ()> + Send + 'stat
 }
 
 /// Like [`tokio::task::spawn_blocking`]: `work` starts immediately, and continues if the returned future is dropped.
+/// The calling component does not restart until `work` has ended.
 pub(crate) fn spawn_blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> impl Future<Output = Result<T, JoinError>> + Send {
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
-    let running = tokio::task::spawn_blocking(work);
+    let running = trierarch_supervision::spawn_blocking(work);
     async {
         Ok(*running
             .await?

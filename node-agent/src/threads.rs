@@ -1,17 +1,14 @@
 //! Dedicated threads for work that may block indefinitely, such as waiting for a container to exit or for a client to
 //! read. Tokio's blocking pool has only a few hundred threads, and everything else on the node needs them.
 
-use std::time::Duration;
 use std::{io, thread};
 
 use tokio::sync::oneshot;
 
+pub use crate::deprecated::threads::*;
+
 /// The stack size of each thread. Only a small part of it is ever used.
 const STACK_BYTES: usize = 512 << 10;
-
-/// How long an idle thread of Tokio's blocking pool lives. The pool gives work to its idle threads in turn, so after a
-/// burst, a task that runs every second keeps one thread alive for each second of this time.
-const POOL_KEEP_ALIVE: Duration = Duration::from_millis(1500);
 
 /// The reason why work on a dedicated thread returned no result.
 #[derive(Debug, thiserror::Error)]
@@ -20,17 +17,6 @@ pub enum ThreadError {
     Spawn(#[source] io::Error),
     #[error("the thread exited without a result")]
     EndedEarly,
-}
-
-/// Creates a single-threaded runtime whose blocking pool shrinks again after a burst of work.
-///
-/// # Errors
-/// Returns an error if the runtime's file descriptors cannot be opened.
-pub fn runtime() -> io::Result<tokio::runtime::Runtime> {
-    tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .thread_keep_alive(POOL_KEEP_ALIVE)
-        .build()
 }
 
 /// Starts `work` on a new thread immediately, and returns a future for its result.

@@ -213,7 +213,8 @@ impl Instance {
     /// Fails if the credentials are missing, corrupt or expired.
     pub async fn client(&self) -> anyhow::Result<Client> {
         if self.role == Role::Agent {
-            return Ok(Identity::obtain(self.join_settings()).await?.client);
+            let identity = Identity::obtain_with(self.join_settings(), trierarch_agent::clock::now()).await?;
+            return Ok(identity.client);
         }
         let config = serde_json::from_value::<KubeConfig>(self.admin_config(None)?)?
             .resolve(None, USER_AGENT)?

@@ -10,8 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use k8s_openapi::api::core::v1::Pod;
 use serde_json::{Value, json};
 use trierarch_api::failover::{ANNOTATION, AUTOMATIC, CONDITION};
-use trierarch_api::fencing;
-use trierarch_client::{PatchKind, Reflector};
+use trierarch_client::PatchKind;
 use trierarch_runtime::privileges::in_user_namespace;
 use trierarch_runtime::probe::CgroupMode;
 
@@ -34,7 +33,7 @@ impl Drop for Guard {
     }
 }
 
-fn has_condition(pod: &Pod, name: &str) -> bool {
+pub(super) fn has_condition(pod: &Pod, name: &str) -> bool {
     pod.status
         .iter()
         .flat_map(|status| status.conditions.iter().flatten())
@@ -169,7 +168,7 @@ async fn report_declined(context: &Context, fence: &Fence, pod: &Pod) -> anyhow:
 }
 
 /// Returns the pod as it is stored.
-async fn set_condition(
+pub(super) async fn set_condition(
     context: &Context,
     pod: &Pod,
     name: &str,
@@ -189,35 +188,6 @@ async fn set_condition(
             &patch,
         )
         .await?)
-}
-
-/// Disables the fencing of an earlier release after an upgrade. That release's watchdog exits when it finds no pods,
-/// and its leader does not take over a pod whose condition is false.
-pub(crate) async fn retire_earlier_fencing(context: &Context, pods: &Reflector<Pod>) {
-    let _best_effort = fs::remove_dir_all(context.config.data_dir.join("memory/fence"));
-    pods.ready().await;
-    let mut retries = tokio::time::interval(Duration::from_secs(1));
-    retries.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        retries.tick().await;
-        let fenced: Vec<Arc<Pod>> = pods
-            .objects()
-            .values()
-            .filter(|pod| has_condition(pod, fencing::CONDITION))
-            .cloned()
-            .collect();
-        if fenced.is_empty() {
-            return;
-        }
-        let message = format!("Failover is now opt-in, by the annotation {ANNOTATION}");
-        for pod in fenced {
-            if let Err(error) =
-                set_condition(context, &pod, fencing::CONDITION, ("False", "AgentUpgraded", &message)).await
-            {
-                tracing::debug!(pod = pod.metadata.name, %error, "Could not clear a pod's fencing condition");
-            }
-        }
-    }
 }
 
 #[cfg(test)]

@@ -9,9 +9,11 @@ pub(crate) mod admission;
 mod directory;
 mod mounts;
 mod peer_tls;
+pub(crate) mod peers;
 pub(crate) mod permit;
 mod processes;
 mod reset_timer;
+pub(crate) mod upgrade;
 mod watchdog;
 
 pub use directory::Fence;

@@ -23,21 +23,18 @@ pub(crate) const PATH: &str = "/outage";
 /// connection immediately.
 pub(crate) const SUSPECTED: &str = "suspected=true";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-const QUERY_INTERVAL: Duration = Duration::from_secs(1);
-/// How often a node checks which peers it can reach.
-const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Extends the permit. Shared by the Lease thread and the task that queries peers.
+/// Extends the permit. Shared by the Lease thread and the component that queries peers.
 #[derive(Debug, Default)]
 pub(crate) struct PermitRenewer {
     /// The peers that responded to the last probe. The lock is also held for every change of the permit's file.
-    reachable: Mutex<Vec<Peer>>,
+    pub(super) reachable: Mutex<Vec<Peer>>,
     /// Signals that a pod has opted in.
     pub(super) needed: Notify,
 }
 
 impl PermitRenewer {
-    fn update<T>(&self, fence: &Fence, change: impl FnOnce(&mut Permit, &[Peer]) -> T) -> io::Result<T> {
+    pub(super) fn update<T>(&self, fence: &Fence, change: impl FnOnce(&mut Permit, &[Peer]) -> T) -> io::Result<T> {
         let reachable = self.reachable.lock();
         let mut permit = fence.permit()?;
         let result = change(&mut permit, &reachable);
@@ -71,46 +68,6 @@ impl PermitRenewer {
     pub(crate) fn renewed(&self, fence: &Fence, began: Duration) -> io::Result<()> {
         self.update(fence, |permit, _| permit.renewed(began))
     }
-
-    /// Probes peers while renewals succeed, and queries them about the outage while renewals fail. Does nothing while
-    /// no pod is guarded. `nodes` returns all nodes.
-    pub(crate) async fn run(&self, config: &AgentConfig, nodes: impl Fn() -> Vec<Arc<Node>>) {
-        let (fence, mut probe_at) = (Fence::of(&config.data_dir), Duration::ZERO);
-        // An agent that has restarted keeps its peers until it knows the nodes again.
-        *self.reachable.lock() = fence
-            .permit()
-            .map(|permit| permit.peers_to_ask(Duration::MAX))
-            .unwrap_or_default();
-        let mut ticks = tokio::time::interval(QUERY_INTERVAL);
-        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-        loop {
-            if !fence.has_pods() {
-                self.needed.notified().await;
-            }
-            ticks.tick().await;
-            let began = uptime();
-            let outcome = match fence.permit().map(|permit| permit.peers_to_ask(began)) {
-                Ok(peers) if !peers.is_empty() => {
-                    let responses = query_peers(config, peers, SUSPECTED).await;
-                    let lost: Vec<Peer> = responses
-                        .into_iter()
-                        .filter_map(|(peer, is_lost)| is_lost.then_some(peer))
-                        .collect();
-                    self.update(&fence, |permit, _| permit.peers_responded(&lost, began))
-                }
-                Ok(_) if began >= probe_at && !nodes().is_empty() => {
-                    probe_at = began + PROBE_INTERVAL;
-                    let responses = query_peers(config, candidates(&nodes(), &config.node_name), "").await;
-                    *self.reachable.lock() = responses.into_iter().map(|(peer, _)| peer).take(PEERS_MAX).collect();
-                    Ok(())
-                }
-                other => other.map(drop),
-            };
-            if let Err(error) = outcome.and_then(|()| fence.ensure_watchdog()) {
-                tracing::error!(%error, "Could not maintain the permit of guarded pods");
-            }
-        }
-    }
 }
 
 /// Returns whether one of a sample of the other nodes reports that it still reaches the masters.
@@ -121,7 +78,7 @@ pub(crate) async fn has_peer_with_masters(config: &AgentConfig, nodes: &[Arc<Nod
 
 /// Returns the nodes to probe. The order is stable, differs from node to node, and does not follow the names, which
 /// often follow the racks.
-fn candidates(nodes: &[Arc<Node>], own_name: &str) -> Vec<Peer> {
+pub(super) fn candidates(nodes: &[Arc<Node>], own_name: &str) -> Vec<Peer> {
     let peer = |node: &Arc<Node>| {
         Some(Peer {
             name: node.metadata.name.clone().filter(|name| name != own_name)?,
@@ -135,7 +92,7 @@ fn candidates(nodes: &[Arc<Node>], own_name: &str) -> Vec<Peer> {
 }
 
 /// Returns the peers that responded, each with whether it has lost the masters.
-async fn query_peers(config: &AgentConfig, peers: Vec<Peer>, query: &str) -> Vec<(Peer, bool)> {
+pub(super) async fn query_peers(config: &AgentConfig, peers: Vec<Peer>, query: &str) -> Vec<(Peer, bool)> {
     query_field(config, peers, query, "mastersLost").await
 }
 

@@ -46,11 +46,8 @@ const ROTATION_PAUSE: Duration = Duration::from_secs(1);
 /// How many 401 responses (about 15 s) are tolerated because the masters may not know the token yet. After that the
 /// token counts as invalid.
 const UNAUTHORIZED_MAX: u32 = 18;
-/// The first and the longest pause after a certificate could not be obtained or saved.
-const RETRY_PAUSE_MIN: Duration = Duration::from_secs(2);
-const RETRY_PAUSE_MAX: Duration = Duration::from_secs(16);
-/// How long to try to join masters with another CA before all masters are checked again.
-const REJOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// The pause after a certificate could not be saved.
+const SAVE_PAUSE: Duration = Duration::from_secs(2);
 
 /// What a node needs to join.
 #[derive(Clone)]
@@ -118,7 +115,7 @@ pub struct Identity {
     pub authority_pem: String,
     /// The CAs that the node trusts now.
     pub credentials: Arc<Credentials>,
-    /// The certificate of the streaming server, set by [`Identity::rotate_serving_certificate`].
+    /// The certificate of the streaming server, which the running agent obtains and renews.
     pub serving: Arc<ServingIdentity>,
     join: Join,
     token_given_at: Timestamp,
@@ -129,18 +126,12 @@ impl Identity {
     /// Joins the cluster: loads the certificates of an earlier start, or requests a client certificate. Waits for
     /// masters that are not reachable yet.
     ///
+    /// The operator supplied the join token at `token_given_at`. If the node's CAs have changed since, the token cannot
+    /// make the node trust another CA.
+    ///
     /// # Errors
     /// Returns a [`BootstrapError`]. A CA that does not match the token's pin, a missing token and a denied request are
     /// permanent errors.
-    pub async fn obtain(join: Join) -> Result<Self, BootstrapError> {
-        Self::obtain_with(join, crate::clock::now()).await
-    }
-
-    /// Like [`Identity::obtain`], for a join token that the operator supplied at `token_given_at`. If the node's CAs have
-    /// changed since, the token cannot make the node trust another CA.
-    ///
-    /// # Errors
-    /// Returns the same errors as [`Identity::obtain`].
     pub async fn obtain_with(join: Join, token_given_at: Timestamp) -> Result<Self, BootstrapError> {
         trierarch_runtime::private::create_dir(&join.pki_dir).map_err(|source| BootstrapError::File {
             path: join.pki_dir.clone(),
@@ -188,7 +179,7 @@ impl Identity {
     }
 
     /// Waits until the certificate `name` is due for renewal or its CA has been replaced.
-    async fn wait_until_due(&self, name: &str, is_new: bool) {
+    pub(super) async fn wait_until_due(&self, name: &str, is_new: bool) {
         let outdated = async {
             if is_new {
                 tokio::time::sleep(ROTATION_PAUSE).await;
@@ -201,39 +192,28 @@ impl Identity {
         }
     }
 
-    /// Renews the client certificate whenever it is due or the masters have another CA, and never returns. Failures are
-    /// logged and retried.
-    pub async fn rotate_client_certificate(self) {
-        let (mut is_new, mut pause) = (false, RETRY_PAUSE_MIN);
-        loop {
-            let renewal = async {
-                self.wait_until_due("client", is_new).await;
-                self.renew_client_certificate(&self.credentials.trust).await
-            };
-            let token = self.join.token.as_ref();
-            let renewed = tokio::select! {
-                renewed = Box::pin(renewal) => renewed,
-                trust = Box::pin(wait_for_other_authority(&self.client, &self.credentials, token, self.token_given_at)) => {
-                    match tokio::time::timeout(REJOIN_TIMEOUT, Box::pin(self.rejoin(&trust))).await {
-                        Ok(rejoined) => rejoined,
-                        Err(_elapsed) => continue,
-                    }
-                }
-            };
-            is_new = log_outcome("client", renewed, &mut pause).await;
-        }
+    /// Waits until the node should join masters with another CA, and returns that CA.
+    pub(super) async fn other_authority(&self) -> Arc<Trust> {
+        let token = self.join.token.as_ref();
+        Box::pin(wait_for_other_authority(
+            &self.client,
+            &self.credentials,
+            token,
+            self.token_given_at,
+        ))
+        .await
     }
 
     /// Changes over to the masters that have this CA. The node keeps its CAs until those masters have admitted it.
-    async fn rejoin(&self, trust: &Arc<Trust>) -> Result<(), BootstrapError> {
+    pub(super) async fn rejoin(&self, trust: &Arc<Trust>) -> Result<(), BootstrapError> {
         let (certificate, key) = self.replace_client_certificate(trust).await?;
         let adopted = self.credentials.adopt_pinned(&trust.pem());
         save_eventually(&self.join.pki_dir, "client", &certificate, &key).await;
         adopted
     }
 
-    async fn renew_client_certificate(&self, trust: &Arc<Trust>) -> Result<(), BootstrapError> {
-        let (certificate, key) = self.replace_client_certificate(trust).await?;
+    pub(super) async fn renew_client_certificate(&self) -> Result<(), BootstrapError> {
+        let (certificate, key) = self.replace_client_certificate(&self.credentials.trust).await?;
         save_eventually(&self.join.pki_dir, "client", &certificate, &key).await;
         Ok(())
     }
@@ -261,76 +241,30 @@ impl Identity {
         Ok((certificate, key))
     }
 
-    /// Requests the serving certificate, renews it whenever it is due, and never returns. The node must register its
-    /// addresses first, because masters approve only registered addresses.
-    ///
-    /// On a host that also runs a master, the node's addresses belong to the master. The certificate then holds only
-    /// the node's identity, which is all that masters check.
-    pub async fn rotate_serving_certificate(self) {
-        let (mut include_names, mut is_new, mut pause) = (true, false, RETRY_PAUSE_MIN);
-        loop {
-            let is_incomplete = !is_new
-                && matches!(load(&self.join.pki_dir, "serving"), Ok(Some((saved, _))) if lacks_an_address(&saved, &self.join.addresses));
-            if self.serving.0.load().is_some() && !is_incomplete {
-                self.wait_until_due("serving", is_new).await;
-            }
-            let renewed = async {
-                let name = &self.join.node_name;
-                let (dns_names, addresses) = if include_names {
-                    (std::slice::from_ref(name), &self.join.addresses[..])
-                } else {
-                    (&[][..], &[][..])
-                };
-                let (request, key) = signing_request(name, dns_names, addresses)?;
-                let certificate = request_certificate(
-                    &self.client,
-                    &request,
-                    SERVING_SIGNER,
-                    &["digital signature", "server auth"],
-                    UNAUTHORIZED_MAX,
-                )
-                .await?;
-                let usable = certified_key(&certificate, &key)?;
-                self.serving.0.store(Some(Arc::new(usable)));
-                save_eventually(&self.join.pki_dir, "serving", &certificate, &key).await;
-                Ok(())
-            };
-            let renewed = renewed.await;
-            include_names = should_request_names(include_names, &renewed);
-            is_new = log_outcome("serving", renewed, &mut pause).await;
-        }
+    /// Returns whether the node has no serving certificate, or one with only some of its addresses.
+    pub(super) fn lacks_serving_certificate(&self) -> bool {
+        let saved = load(&self.join.pki_dir, "serving");
+        self.serving.0.load().is_none()
+            || matches!(saved, Ok(Some((saved, _))) if lacks_an_address(&saved, &self.join.addresses))
     }
-}
 
-/// Returns whether the next serving certificate request includes the node's name and addresses. After a denial, one
-/// certificate is requested without them. The next renewal includes them again, because their owner may have changed.
-fn should_request_names(before: bool, outcome: &Result<(), BootstrapError>) -> bool {
-    match outcome {
-        Ok(()) => true,
-        Err(BootstrapError::Denied(_)) => false,
-        Err(_) => before,
-    }
-}
+    /// Obtains a serving certificate, starts to use it and saves it.
+    pub(super) async fn renew_serving_certificate(&self, include_names: bool) -> Result<(), BootstrapError> {
+        let name = &self.join.node_name;
+        let (request, key) = if include_names {
+            signing_request(name, std::slice::from_ref(name), &self.join.addresses)?
+        } else {
+            signing_request(name, &[], &[])?
+        };
+        let usages = ["digital signature", "server auth"];
+        let certificate =
+            request_certificate(&self.client, &request, SERVING_SIGNER, &usages, UNAUTHORIZED_MAX).await?;
 
-/// Logs the outcome and waits for `pause` after a failure. Returns whether a new certificate was obtained.
-async fn log_outcome(name: &str, outcome: Result<(), BootstrapError>, pause: &mut Duration) -> bool {
-    match &outcome {
-        Ok(()) => {
-            tracing::info!(certificate = name, "Obtained a certificate");
-            *pause = RETRY_PAUSE_MIN;
-        }
-        Err(error) => {
-            crate::metrics::masters::renewal_failed(name);
-            tracing::warn!(
-                certificate = name,
-                error = error as &dyn std::error::Error,
-                "Could not obtain a certificate, trying again"
-            );
-            tokio::time::sleep(*pause).await;
-            *pause = backoff::doubled(*pause, RETRY_PAUSE_MAX);
-        }
+        let usable = certified_key(&certificate, &key)?;
+        self.serving.0.store(Some(Arc::new(usable)));
+        save_eventually(&self.join.pki_dir, "serving", &certificate, &key).await;
+        Ok(())
     }
-    outcome.is_ok()
 }
 
 fn build_client(
@@ -682,7 +616,7 @@ async fn save_eventually(pki_dir: &Path, name: &str, certificate: &str, key: &st
         "Could not save a certificate: free up disk space or repair the disk; the agent keeps trying"
     );
     while save(pki_dir, name, certificate, key).is_err() {
-        tokio::time::sleep(RETRY_PAUSE_MIN).await;
+        tokio::time::sleep(SAVE_PAUSE).await;
     }
 }
 
@@ -718,24 +652,6 @@ mod tests {
             renewal_time(start, start + SignedDuration::from_hours(30)),
             start + SignedDuration::from_hours(20)
         );
-    }
-
-    #[test]
-    fn names_are_omitted_from_one_certificate_after_a_denial() {
-        let denied = || Err(BootstrapError::Denied("the address 10.0.0.11 is a master's".to_owned()));
-        let timed_out = || Err(BootstrapError::NotApproved("node-csr-1".to_owned()));
-        let mut names = true;
-        for (outcome, next) in [
-            (timed_out(), true),
-            (denied(), false),
-            (timed_out(), false),
-            (denied(), false),
-            (Ok(()), true),
-            (Ok(()), true),
-        ] {
-            names = should_request_names(names, &outcome);
-            assert_eq!(names, next, "{outcome:?}");
-        }
     }
 
     #[test]
@@ -788,7 +704,7 @@ mod tests {
                     pki_dir: dir.path().to_owned(),
                     user_agent: String::new(),
                 };
-                match Identity::obtain(join).await {
+                match Identity::obtain_with(join, crate::clock::now()).await {
                     Ok(identity) => assert!(!needs_token && identity.serving.0.load().is_none(), "{file}"),
                     Err(error) => {
                         let text = format!("{:#}", anyhow::Error::from(error));

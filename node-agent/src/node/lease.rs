@@ -1,17 +1,20 @@
 //! Renews the node's Lease on a dedicated thread, so that a busy agent or host is not mistaken for a lost node.
 
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use futures::future::OptionFuture;
 use jiff::Timestamp;
 use serde_json::{Map, Value, json};
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 use trierarch_api::{departure, failover, ping, scale_to_zero};
 use trierarch_client::{Client, Error};
+use trierarch_supervision::{self as supervision, Component, Reporter, StartError};
 
 use crate::clock;
 use crate::config::AgentConfig;
+pub use crate::deprecated::node_lease::*;
 use crate::fence::{self, Fence};
 use crate::node::pings::Pings;
 
@@ -27,150 +30,238 @@ fn report_interval(nodes: usize) -> Option<Duration> {
     (interval < departure::HOLD_MAX / 2).then_some(interval)
 }
 
-/// A thread that renews the Lease. Dropping this handle stops the thread.
-pub struct LeaseThread {
-    _stop: oneshot::Sender<()>,
-}
-
-impl LeaseThread {
-    /// Starts renewing the node's Lease. The Lease also reports `applied`, the EndpointSlice revision that the node's
-    /// Service rules reflect.
-    ///
-    /// # Errors
-    /// Returns an error if the thread or its client cannot be created.
-    pub fn start(config: &AgentConfig, applied: watch::Receiver<Option<u64>>) -> std::io::Result<Self> {
-        Self::start_with_pings(config, applied, Pings::default())
-    }
-
-    /// Like [`Self::start`], but while a leader pings the node, the Lease is renewed less often, prompted by the
-    /// leader's requests.
-    pub(crate) fn start_with_pings(
-        config: &AgentConfig,
-        applied: watch::Receiver<Option<u64>>,
-        pings: Pings,
-    ) -> std::io::Result<Self> {
-        let client = config
-            .client
-            .with_own_connections(RENEWAL_TIMEOUT)
-            .map_err(std::io::Error::other)?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let (stop, stopped) = oneshot::channel();
-        let lease = Lease {
-            client,
-            name: config.node_name.clone(),
-            heartbeat: config.heartbeat,
-            pings,
-            fence: Fence::of(&config.data_dir),
-        };
-        let work = move || {
-            crate::threads::raise_priority();
-            runtime.block_on(async {
-                tokio::select! {
-                    () = lease.renew_forever(applied) => {}
-                    _ = stopped => {}
-                }
-            });
-        };
-        std::thread::Builder::new().name("node-lease".to_owned()).spawn(work)?;
-        Ok(Self { _stop: stop })
-    }
-}
-
-/// The state needed to renew the Lease.
-struct Lease {
+#[derive(Clone)]
+pub(crate) struct Input {
     client: Client,
     name: String,
     heartbeat: Duration,
-    pings: Pings,
     fence: Fence,
+    pings: Pings,
+    applied: watch::Receiver<Option<u64>>,
+}
+
+impl Input {
+    /// The Lease also reports `applied`, the EndpointSlice revision that the node's Service rules reflect.
+    pub(crate) fn new(config: &AgentConfig, applied: watch::Receiver<Option<u64>>, pings: Pings) -> Self {
+        Self {
+            client: config.client.clone(),
+            name: config.node_name.clone(),
+            heartbeat: config.heartbeat,
+            fence: Fence::of(&config.data_dir),
+            pings,
+            applied,
+        }
+    }
+}
+
+/// Renews the Lease. While a leader pings the node, it does so less often, prompted by the leader's requests.
+///
+/// It raises the priority of its thread, so it must have that thread to itself.
+pub(crate) struct Lease {
+    client: Client,
+    name: String,
+    heartbeat_min: Duration,
+    fence: Fence,
+    pings: Pings,
+    applied: watch::Receiver<Option<u64>>,
+    leaders: watch::Receiver<usize>,
+    pinging_leaders: usize,
+    /// The response to the last renewal.
+    cached: Option<Value>,
+    has_failed: bool,
+    attempted_at: Instant,
+    /// The wall-clock time of `attempted_at`.
+    last_renewal: Timestamp,
+    /// The next renewal if no leader pings the node, or the last renewal has failed.
+    next_tick: Instant,
+    /// When a new applied revision may be reported.
+    report_due: Option<Instant>,
+    /// When the permit of guarded pods must be extended.
+    guarded_due: Option<Instant>,
+}
+
+pub(crate) enum Message {
+    /// The earliest of the deadlines has come.
+    Due,
+    /// A guarded pod, a peer or another component needs a renewal now.
+    Requested,
+    /// A leader has begun or ceased to ping the node, or has requested a renewal.
+    LeadersChanged,
+    /// The Service rules reflect a newer revision. A terminating pod waits for this report.
+    RulesApplied,
+}
+
+impl Component for Lease {
+    type Input = Input;
+    type Message = Message;
+
+    async fn start(input: Input, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        crate::threads::raise_priority();
+        let lease = Self {
+            client: input.client.with_own_connections(RENEWAL_TIMEOUT)?,
+            name: input.name,
+            heartbeat_min: input.heartbeat,
+            fence: input.fence,
+            leaders: input.pings.leaders.subscribe(),
+            pings: input.pings,
+            applied: input.applied,
+            pinging_leaders: 0,
+            cached: None,
+            has_failed: false,
+            attempted_at: Instant::now(),
+            last_renewal: clock::now(),
+            next_tick: Instant::now(),
+            report_due: None,
+            guarded_due: None,
+        };
+
+        actor.notify(Message::Due);
+        actor.on_change(lease.leaders.clone(), || Message::LeadersChanged);
+        actor.on_change(lease.applied.clone(), || Message::RulesApplied);
+        lease.wait_for_request(actor);
+        Ok(lease)
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        let must_renew = match message {
+            Message::Due | Message::Requested => true,
+            Message::LeadersChanged => self.follow_leaders(),
+            Message::RulesApplied => self.plan_report(),
+        };
+        if must_renew {
+            self.attempt(actor).await;
+        }
+        if matches!(message, Message::Requested) {
+            self.wait_for_request(actor);
+        }
+
+        let tick = (self.pinging_leaders == 0 || self.has_failed).then_some(self.next_tick);
+        match [tick, self.report_due, self.guarded_due].into_iter().flatten().min() {
+            Some(deadline) => actor.at(deadline, Message::Due),
+            None => actor.cancel_timer(&Message::Due),
+        }
+    }
 }
 
 impl Lease {
-    /// Renews the Lease in an endless loop.
-    async fn renew_forever(&self, mut applied: watch::Receiver<Option<u64>>) {
-        let mut cached_lease: Option<Value> = None;
-        let (mut next_tick, mut attempted_at, mut report_due) = (Instant::now(), Instant::now(), None);
-        let nodes = || self.pings.cluster_size.load(std::sync::atomic::Ordering::Relaxed);
-        let heartbeat = || self.heartbeat.max(ping::fallback_interval(nodes()));
-        let (mut leaders, mut pinging_leaders, mut failed, mut last_renewal) =
-            (self.pings.leaders.subscribe(), 0, false, clock::now());
-        let mut guarded_due = None;
-        loop {
-            tokio::select! {
-                Some(()) = OptionFuture::from(report_due.map(tokio::time::sleep_until)) => {}
-                () = tokio::time::sleep_until(next_tick), if pinging_leaders == 0 || failed => {}
-                Some(()) = OptionFuture::from(guarded_due.map(tokio::time::sleep_until)) => {}
-                _ = leaders.changed() => {
-                    let is_renew_request = pinging_leaders > 0 && *leaders.borrow() == pinging_leaders;
-                    if is_renew_request && !failed && !is_due(last_renewal, clock::now()) {
-                        continue;
-                    }
-                    if !is_renew_request && heartbeat() > self.heartbeat {
-                        // All nodes lose and regain their pings together. In a large cluster they take turns.
-                        pinging_leaders = *leaders.borrow();
-                        let turn = Instant::now() + heartbeat().mul_f64(rand::random());
-                        // After an outage, the leader waits only briefly, so a retry must not be postponed.
-                        next_tick = if failed { next_tick.min(turn) } else { turn };
-                        continue;
-                    }
-                }
-                () = self.pings.renewal_requested.notified() => {}
-                // A terminating pod waits for this update. Once the sender is dropped, there is nothing more to report.
-                Ok(()) = applied.changed() => {
-                    report_due = report_interval(nodes()).map(|interval| attempted_at + interval);
-                    if report_due.is_none_or(|due| due > Instant::now()) {
-                        continue;
-                    }
-                }
+    fn wait_for_request(&self, actor: &supervision::Context<Message>) {
+        let requested = Arc::clone(&self.pings.renewal_requested);
+        actor.wait_for(async move {
+            requested.notified().await;
+            Message::Requested
+        });
+    }
+
+    fn cluster_size(&self) -> usize {
+        self.pings.cluster_size.load(Ordering::Relaxed)
+    }
+
+    fn heartbeat(&self) -> Duration {
+        self.heartbeat_min.max(ping::fallback_interval(self.cluster_size()))
+    }
+
+    /// Reacts to the pings, unless the last renewal has done so. Returns whether to renew now.
+    fn follow_leaders(&mut self) -> bool {
+        if !self.leaders.borrow().has_changed() {
+            return false;
+        }
+
+        let leaders = *self.leaders.borrow_and_update();
+        let is_renew_request = leaders > 0 && leaders == self.pinging_leaders;
+        if is_renew_request {
+            return self.has_failed || is_due(self.last_renewal, clock::now());
+        }
+        if self.heartbeat() == self.heartbeat_min {
+            return true;
+        }
+
+        // All nodes lose and regain their pings together. In a large cluster they take turns.
+        self.pinging_leaders = leaders;
+        let turn = Instant::now() + self.heartbeat().mul_f64(rand::random());
+        // After an outage, the leader waits only briefly, so a retry must not be postponed.
+        self.next_tick = if self.has_failed {
+            self.next_tick.min(turn)
+        } else {
+            turn
+        };
+        false
+    }
+
+    /// Sets the time at which a new applied revision is reported. Returns whether that time has come.
+    fn plan_report(&mut self) -> bool {
+        if self.applied.borrow_and_update().has_changed() {
+            self.report_due = report_interval(self.cluster_size()).map(|interval| self.attempted_at + interval);
+        }
+        self.report_due.is_some_and(|due| due <= Instant::now())
+    }
+
+    /// Renews the Lease once, and with it the permit of guarded pods.
+    async fn attempt(&mut self, reporter: &Reporter) {
+        self.attempted_at = Instant::now();
+        self.last_renewal = clock::now();
+        self.next_tick = self.attempted_at + self.heartbeat();
+        self.report_due = None;
+        self.pinging_leaders = *self.leaders.borrow_and_update();
+
+        let began = fence::uptime();
+        let peers = self.pings.permit.begin_renewal(&self.fence);
+        let is_guarded = !matches!(peers, Ok(None));
+        self.guarded_due = is_guarded.then(|| Instant::now() + failover::RENEW_EVERY);
+        let interval = match self.pinging_leaders {
+            0 => self.heartbeat(),
+            _ if is_guarded => failover::RENEW_EVERY,
+            _ => ping::QUIET_RENEWAL,
+        };
+
+        let annotations = self.annotations(&peers);
+        let cached = self.cached.take();
+        let renewed = self.renew(cached, &annotations, interval).await;
+        if let Err(error) = &renewed {
+            reporter.note_error(error);
+        } else {
+            let extended =
+                peers.and_then(|peers| peers.map_or(Ok(()), |_| self.pings.permit.renewed(&self.fence, began)));
+            reporter.record(&extended);
+            match extended {
+                Ok(()) => drop(self.pings.renewed.send_replace(began)),
+                Err(error) => tracing::error!(node = self.name, %error, "Could not extend the permit of guarded pods"),
             }
-            (attempted_at, next_tick, report_due) = (Instant::now(), Instant::now() + heartbeat(), None);
-            let applied_revision = *applied.borrow_and_update();
-            (pinging_leaders, last_renewal) = (*leaders.borrow_and_update(), clock::now());
-            let began = fence::uptime();
-            let peers = self.pings.permit.begin_renewal(&self.fence);
-            let is_guarded = !matches!(peers, Ok(None));
-            guarded_due = is_guarded.then(|| Instant::now() + failover::RENEW_EVERY);
-            let interval = match pinging_leaders {
-                0 => heartbeat(),
-                _ if is_guarded => failover::RENEW_EVERY,
-                _ => ping::QUIET_RENEWAL,
-            };
-            let mut annotations = Map::from_iter(
-                applied_revision.map(|revision| (departure::APPLIED.to_owned(), json!(revision.to_string()))),
-            );
-            annotations.extend(
-                peers
-                    .as_ref()
-                    .ok()
-                    .map(|peers| (failover::PEERS.to_owned(), json!(peers))),
-            );
-            let service_use = json!(*self.pings.service_use.borrow()).to_string();
-            annotations.insert(scale_to_zero::REPORT.to_owned(), service_use.into());
-            let renewed = self.renew(cached_lease.take(), &annotations, interval).await;
-            if renewed.is_ok() {
-                match peers.and_then(|peers| peers.map_or(Ok(()), |_| self.pings.permit.renewed(&self.fence, began))) {
-                    Ok(()) => drop(self.pings.renewed.send_replace(began)),
-                    Err(error) => {
-                        tracing::error!(node = self.name, %error, "Could not extend the permit of guarded pods")
-                    }
-                }
-            }
-            // A single failure may only mean that one master has just stopped.
-            let failed_before = std::mem::replace(&mut failed, renewed.is_err());
-            self.pings
-                .is_cut_off
-                .store(failed && failed_before, std::sync::atomic::Ordering::Relaxed);
-            self.pings.record_response(renewed.as_ref().err());
-            match renewed {
-                Ok(lease) => cached_lease = Some(lease),
-                // The Node was deleted together with its Lease. The status task registers it again.
-                Err(error) if error.is_not_found() => tracing::debug!(%error, "Could not renew the node's lease"),
-                Err(error) => tracing::warn!(
-                    node = self.name,
-                    %error,
-                    "Could not renew the node's lease; pods keep running, and the agent keeps trying all masters"
-                ),
-            }
+        }
+        self.record_response(renewed);
+    }
+
+    fn annotations(&mut self, peers: &std::io::Result<Option<String>>) -> Map<String, Value> {
+        let mut annotations = Map::new();
+        if let Some(revision) = *self.applied.borrow_and_update() {
+            annotations.insert(departure::APPLIED.to_owned(), revision.to_string().into());
+        }
+        if let Ok(peers) = peers {
+            annotations.insert(failover::PEERS.to_owned(), json!(peers));
+        }
+
+        let service_use = json!(*self.pings.service_use.borrow()).to_string();
+        annotations.insert(scale_to_zero::REPORT.to_owned(), service_use.into());
+        annotations
+    }
+
+    fn record_response(&mut self, renewed: Result<Value, Error>) {
+        // A single failure may only mean that one master has just stopped. The earlier ones may precede a restart.
+        let failed_before = self.has_failed || self.pings.is_cut_off.load(Ordering::Relaxed);
+        self.has_failed = renewed.is_err();
+        self.pings
+            .is_cut_off
+            .store(self.has_failed && failed_before, Ordering::Relaxed);
+        self.pings.record_response(renewed.as_ref().err());
+
+        match renewed {
+            Ok(lease) => self.cached = Some(lease),
+            // The Node was deleted together with its Lease. The status writer registers it again.
+            Err(error) if error.is_not_found() => tracing::debug!(%error, "Could not renew the node's lease"),
+            Err(error) => tracing::warn!(
+                node = self.name,
+                %error,
+                "Could not renew the node's lease; pods keep running, and the agent keeps trying all masters"
+            ),
         }
     }
 
@@ -236,7 +327,9 @@ fn annotate(lease: &mut Value, annotations: &Map<String, Value>) {
 mod tests {
     use std::io::{BufRead as _, BufReader, Read as _, Write as _};
     use std::net::{Ipv4Addr, TcpListener, TcpStream};
-    use std::sync::{Arc, mpsc};
+    use std::sync::mpsc;
+
+    use trierarch_supervision::{Child, Components};
 
     use super::*;
 
@@ -313,7 +406,9 @@ mod tests {
         );
         config.heartbeat = Duration::from_millis(20);
         let (applied, applied_receiver) = watch::channel(None);
-        let lease = LeaseThread::start(&config, applied_receiver).expect("started");
+        let input = Input::new(&config, applied_receiver, Pings::default());
+        let components = Components::default();
+        let lease = components.start_thread("node-lease", move || vec![Child::new::<Lease>("lease", input.clone())]);
         // This blocks the thread on which the agent's tasks would run.
         for _ in 0..5 {
             let renewal = renewals
@@ -322,6 +417,7 @@ mod tests {
             assert_eq!(renewal["spec"]["holderIdentity"], "n1");
             assert_eq!(renewal["metadata"]["ownerReferences"][0]["uid"], "u");
         }
+        assert!(components.crash("lease"));
         applied.send_replace(Some(7));
         let reported = renewals
             .iter()

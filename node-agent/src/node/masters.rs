@@ -5,17 +5,18 @@
 //! others, and come back when it does.
 
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::OptionFuture;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use sha2::{Digest as _, Sha256};
-use tokio::sync::watch;
-use trierarch_client::{Client, Reflector};
+use trierarch_client::Reflector;
 use trierarch_primitives::{backoff, ip};
+use trierarch_supervision::{self as supervision, Component, Job, StartError};
 
+use crate::context::NodeContext;
 use crate::node::bootstrap;
 use crate::task;
 
@@ -35,29 +36,162 @@ pub(crate) fn load_saved(pki_dir: &Path) -> Vec<String> {
         .collect()
 }
 
-/// Updates the client's server list whenever the masters change, saves new addresses, and moves the client to the node's
-/// preferred master.
-pub(crate) async fn watch_masters(
-    client: Client,
-    slices: Reflector<EndpointSlice>,
-    nodes: Reflector<Node>,
-    pki_dir: PathBuf,
-    node: String,
-) {
-    let (live, mut changes) = watch::channel(Vec::new());
-    let follow_preference = async {
-        let mut preference = Preference::new(ordinal(&nodes, &node).await);
-        loop {
-            let master = preference.update(&changes.borrow_and_update());
-            tokio::select! {
-                Some(()) = OptionFuture::from(master.map(|master| return_to(&client, master))) => {}
-                _ = changes.changed() => {}
+/// Updates the client's server list when the masters change, and saves new addresses. Moves the client to the node's
+/// preferred master, and again whenever it has had to leave.
+pub(crate) struct MasterAddresses {
+    context: Arc<NodeContext>,
+    live: Vec<String>,
+    saved: Vec<String>,
+    /// It is `None` until the node has a pod range.
+    preference: Option<Preference>,
+    /// The preferred master, while it is live.
+    target: Option<String>,
+    move_delay: Duration,
+    /// The move in progress, or the wait for the client to leave its master.
+    pending: Option<Job>,
+}
+
+pub(crate) enum Message {
+    /// The endpoints of the Service `kubernetes` may have changed.
+    SlicesChanged,
+    /// The node has the pod range with this number.
+    Numbered(usize),
+    /// The client has left a suitable master, after using it for this long.
+    Left(Duration),
+    /// The delay before a move has passed.
+    MoveDue,
+    /// A move has succeeded or failed.
+    MoveEnded,
+}
+
+impl Component for MasterAddresses {
+    type Input = Arc<NodeContext>;
+    type Message = Message;
+
+    async fn start(context: Arc<NodeContext>, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        actor.on_change(context.slices.changes(), || Message::SlicesChanged);
+        actor.notify(Message::SlicesChanged);
+
+        let nodes = context.nodes.clone();
+        let name = context.config.node_name.clone();
+        actor.wait_for(async move { Message::Numbered(ordinal(&nodes, &name).await) });
+
+        Ok(Self {
+            saved: load_saved(&context.config.data_dir.join("pki")),
+            context,
+            live: Vec::new(),
+            preference: None,
+            target: None,
+            move_delay: MOVE_DELAY_MIN,
+            pending: None,
+        })
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        match message {
+            Message::SlicesChanged => {
+                self.learn(actor);
+                self.save(actor).await;
             }
+            Message::Numbered(ordinal) => {
+                self.preference = Some(Preference::new(ordinal));
+                self.choose_target(actor);
+            }
+            Message::Left(used_for) => {
+                if used_for > MOVE_DELAY_MAX {
+                    self.move_delay = MOVE_DELAY_MIN;
+                }
+                self.plan_move(actor);
+            }
+            Message::MoveDue => self.start_move(actor),
+            Message::MoveEnded => self.stay_or_plan_move(actor),
         }
-    };
-    tokio::select! {
-        () = learn_masters(&client, &slices, &pki_dir, &node, &live) => {}
-        () = follow_preference => {}
+    }
+}
+
+impl MasterAddresses {
+    fn learn(&mut self, actor: &supervision::Context<Message>) {
+        let slice = self.context.slices.get("default", "kubernetes");
+        let listed = slice.map(|slice| addresses(&slice)).unwrap_or_default();
+        if listed != self.live {
+            self.context
+                .client()
+                .learn_servers(&rank(listed.clone(), &self.context.config.node_name));
+            self.live = listed;
+            self.choose_target(actor);
+        }
+    }
+
+    async fn save(&mut self, actor: &supervision::Context<Message>) {
+        if self.live.iter().all(|master| self.saved.contains(master)) {
+            return actor.succeeded();
+        }
+
+        let known = self.context.client().servers();
+        let text = known.join("\n") + "\n";
+        let path = self.context.config.data_dir.join("pki").join(FILE);
+        match task::spawn_blocking(move || bootstrap::write(&path, &text)).await {
+            Ok(Ok(())) => {
+                self.saved = known;
+                actor.succeeded();
+            }
+            Ok(Err(error)) => {
+                tracing::warn!(
+                    error = &error as &dyn std::error::Error,
+                    "Could not save the addresses of the masters"
+                );
+                actor.note_error(&error);
+            }
+            Err(panic) => actor.exit(&panic),
+        }
+    }
+
+    fn choose_target(&mut self, actor: &supervision::Context<Message>) {
+        actor.cancel_timer(&Message::MoveDue);
+        if let Some(job) = self.pending.take() {
+            job.cancel();
+        }
+
+        self.target = self
+            .preference
+            .as_mut()
+            .and_then(|preference| preference.update(&self.live));
+        self.move_delay = MOVE_DELAY_MIN;
+        self.stay_or_plan_move(actor);
+    }
+
+    fn stay_or_plan_move(&mut self, actor: &supervision::Context<Message>) {
+        let Some(master) = &self.target else { return };
+        let client = self.context.client().clone();
+        let current = client.current_server();
+
+        // A master on the same machine is the best choice for as long as it works.
+        if current == *master || current.starts_with("https://127.") || current.starts_with("https://[::1]") {
+            self.pending = Some(actor.wait_for(async move {
+                let since = tokio::time::Instant::now();
+                client.left_server(&current).await;
+                Message::Left(since.elapsed())
+            }));
+        } else {
+            self.plan_move(actor);
+        }
+    }
+
+    fn plan_move(&mut self, actor: &supervision::Context<Message>) {
+        actor.after(self.move_delay.mul_f64(rand::random_range(1.0..5.0)), Message::MoveDue);
+        self.move_delay = backoff::doubled(self.move_delay, MOVE_DELAY_MAX);
+    }
+
+    fn start_move(&mut self, actor: &supervision::Context<Message>) {
+        let Some(master) = self.target.clone() else { return };
+        let client = self.context.client().clone();
+
+        self.pending = Some(actor.start(async move {
+            if client.current_server() != master && client.move_to(&master).await {
+                tracing::info!(master, "Moved to this node's preferred master");
+            }
+            Message::MoveEnded
+        }));
     }
 }
 
@@ -104,70 +238,10 @@ impl Preference {
     }
 }
 
-/// Moves the client to `master`, and again whenever it has had to leave.
-async fn return_to(client: &Client, master: String) {
-    let mut delay = MOVE_DELAY_MIN;
-    loop {
-        let current = client.current_server();
-        // A master on the same machine is the best choice for as long as it works.
-        if current == master || current.starts_with("https://127.") || current.starts_with("https://[::1]") {
-            let since = tokio::time::Instant::now();
-            client.left_server(&current).await;
-            if since.elapsed() > MOVE_DELAY_MAX {
-                delay = MOVE_DELAY_MIN;
-            }
-        }
-        tokio::time::sleep(delay.mul_f64(rand::random_range(1.0..5.0))).await;
-        delay = backoff::doubled(delay, MOVE_DELAY_MAX);
-        if client.current_server() != master && client.move_to(&master).await {
-            tracing::info!(master, "Moved to this node's preferred master");
-        }
-    }
-}
-
 /// Sorts the masters in an order that differs from node to node, so that the nodes of a failed master spread too.
 fn rank(mut masters: Vec<String>, node: &str) -> Vec<String> {
     masters.sort_by_cached_key(|master| Sha256::digest(format!("{node} {master}")));
     masters
-}
-
-async fn learn_masters(
-    client: &Client,
-    slices: &Reflector<EndpointSlice>,
-    pki_dir: &Path,
-    node: &str,
-    live: &watch::Sender<Vec<String>>,
-) {
-    let mut changes = slices.changes();
-    let mut saved = load_saved(pki_dir);
-    let mut current = Vec::new();
-    loop {
-        let listed = slices
-            .get("default", "kubernetes")
-            .map(|slice| addresses(&slice))
-            .unwrap_or_default();
-        if listed != current {
-            current = listed;
-            client.learn_servers(&rank(current.clone(), node));
-            live.send_replace(current.clone());
-        }
-        if current.iter().any(|master| !saved.contains(master)) {
-            let (known, path) = (client.servers(), pki_dir.join(FILE));
-            match task::spawn_blocking(move || bootstrap::write(&path, &(known.join("\n") + "\n")).map(|()| known))
-                .await
-            {
-                Ok(Ok(known)) => saved = known,
-                Ok(Err(error)) => tracing::warn!(
-                    error = &error as &dyn std::error::Error,
-                    "Could not save the addresses of the masters"
-                ),
-                Err(_the_agent_ends) => return,
-            }
-        }
-        if changes.changed().await.is_err() {
-            return;
-        }
-    }
 }
 
 pub(crate) fn addresses(slice: &EndpointSlice) -> Vec<String> {

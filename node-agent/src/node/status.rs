@@ -1,38 +1,25 @@
-//! Registers the Node object and keeps its status up to date.
+//! Computes the Node object and its status.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use futures::future::OptionFuture;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::{Value, json};
-use tokio::time::Instant;
-use trierarch_client::{Error, PatchKind};
-use trierarch_primitives::backoff;
 use trierarch_runtime::privileges::in_user_namespace;
 
 pub(crate) use super::host::read_memory_and_disk;
 pub use super::host::{Machine, ordinary_memory_bytes, pids_max, read_machine};
+use super::problems::Reported;
 use super::problems::conditions::{self, Condition};
-use super::problems::{Problem, Reported, disk};
 use super::reserves::Reserves;
-use super::runtime_handlers::runtime_handlers;
 use super::{addresses, huge_pages};
-use crate::clock;
 use crate::config::AgentConfig;
 use crate::context::NodeContext;
 pub use crate::deprecated::node_status::*;
-use crate::network::{pod_network, support};
 use crate::pod::quantity::ResourceList;
 use crate::pod::usage::Usage;
-use crate::task;
 
-/// The maximum number of images in a Node's status.
-const IMAGES_MAX: usize = 50;
-/// How long the first status waits for the pod network.
-const FIRST_STATUS_DELAY_MAX: std::time::Duration = std::time::Duration::from_secs(3);
 /// The label of a node whose agent runs in a user namespace.
 const ROOTLESS_LABEL: &str = "trierarch.io/rootless";
 
@@ -130,7 +117,7 @@ pub fn conditions(health: Health, old: &Value, now: Timestamp) -> Vec<Value> {
 }
 
 /// Returns all conditions that the agent maintains. `Ready` is the last one, as with the kubelet.
-fn all_conditions(health: Health, reported: &Reported) -> Vec<Condition> {
+pub(super) fn all_conditions(health: Health, reported: &Reported) -> Vec<Condition> {
     let mut all = Vec::from(conditions::of_components(reported));
     all.extend(pressures(health));
     all.push(conditions::ready(reported, health.network_ready));
@@ -158,7 +145,7 @@ fn pressures(health: Health) -> [Condition; 3] {
     })
 }
 
-fn with_times(all: impl IntoIterator<Item = Condition>, old: &Value, now: Timestamp) -> Vec<Value> {
+pub(super) fn with_times(all: impl IntoIterator<Item = Condition>, old: &Value, now: Timestamp) -> Vec<Value> {
     let heartbeat_time = format_whole_seconds(now);
     all.into_iter()
         .map(|Condition { kind, is_true, reason, message }| {
@@ -233,62 +220,6 @@ pub fn status(
     })
 }
 
-/// Registers the node and returns the stored object. Retries until a master responds.
-pub async fn register(config: &AgentConfig) -> Value {
-    register_observed(config, json!({}), |_failure| {}).await
-}
-
-/// Like [`register`], with annotations for a new Node. Calls `observe` after each attempt, with its error if it failed.
-pub(crate) async fn register_observed(
-    config: &AgentConfig,
-    annotations: Value,
-    observe: impl Fn(Option<&Error>),
-) -> Value {
-    let mut object = node_object(config);
-    object["metadata"]["annotations"] = annotations;
-    let mut pause = std::time::Duration::from_millis(100);
-    loop {
-        let created: Result<Value, Error> =
-            match config.client.get(&format!("/api/v1/nodes/{}", config.node_name)).await {
-                Err(error) if error.is_not_found() => config.client.create("/api/v1/nodes", &object).await,
-                other => other,
-            };
-        observe(created.as_ref().err());
-        match created {
-            Ok(node) => {
-                let keys = unapplied_keys(config, &node).join(",");
-                if !keys.is_empty() {
-                    tracing::warn!(
-                        keys,
-                        "Ignored labels or taints because the Node exists; set them with kubectl"
-                    );
-                }
-                return node;
-            }
-            Err(error) => tracing::warn!(node = config.node_name, %error, "Could not register the node yet"),
-        }
-        // Nothing signals that a master is reachable again, so this has to poll.
-        tokio::time::sleep(pause).await;
-        pause = backoff::doubled(pause, std::time::Duration::from_secs(2));
-    }
-}
-
-/// Returns the keys of the configured labels and taints that the stored Node lacks.
-fn unapplied_keys<'a>(config: &'a AgentConfig, node: &Value) -> Vec<&'a str> {
-    let (labels, taints) = (&node["metadata"]["labels"], node["spec"]["taints"].as_array());
-    let labels = config.labels.iter().filter(|(key, value)| labels[*key] != **value);
-    let taints = config.taints.iter().filter(|taint| {
-        !taints
-            .into_iter()
-            .flatten()
-            .any(|stored| stored["key"] == taint.key && stored["effect"] == taint.effect)
-    });
-    labels
-        .map(|(key, _)| key.as_str())
-        .chain(taints.map(|taint| taint.key.as_str()))
-        .collect()
-}
-
 /// Returns the value of the stored Node's `Ready` condition. Returns `None` if it is missing or `Unknown`, which a
 /// master sets when the node's heartbeats stop.
 pub(crate) fn ready_condition(node: &Node) -> Option<bool> {
@@ -303,107 +234,6 @@ pub(crate) fn ready_condition(node: &Node) -> Option<bool> {
         "False" => Some(false),
         _ => None,
     }
-}
-
-/// Writes the status at the start, then whenever it changes locally or another client has overwritten it, and at least
-/// every 5 minutes. Registers the node again if it has been deleted.
-pub async fn sync_status(context: Arc<NodeContext>) {
-    let mut node_changes = context.nodes.changes();
-    let mut network = context.network.clone();
-    let mut device_changes = context.devices.changed.subscribe();
-    let mut ticks = tokio::time::interval(std::time::Duration::from_secs(10));
-    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut written: Option<(Value, Timestamp)> = None;
-    let (mut problem_changes, mut next_report) = (context.problems.subscribe(), None);
-    // After a restart the Node is still Ready. A status from before the pod network is up would briefly change that.
-    tokio::select! {
-        _ = network.wait_for(Option::is_some) => {}
-        Ok(()) = problem_changes.changed() => {}
-        () = tokio::time::sleep(FIRST_STATUS_DELAY_MAX) => {}
-    }
-    loop {
-        tokio::select! {
-            _ = ticks.tick() => {}
-            Ok(()) = problem_changes.changed() => {}
-            Some(()) = OptionFuture::from(next_report.map(tokio::time::sleep_until)) => {}
-            Ok(()) = node_changes.changed() => {}
-            Ok(()) = device_changes.changed() => {}
-            changed = network.changed() => {
-                if changed.is_err() {
-                    ticks.tick().await;
-                }
-            }
-        }
-        let (now, instant) = (clock::now(), Instant::now());
-        let reported = context.problems.reported(instant);
-        next_report = context.problems.next_report(instant);
-        let has_network = pod_network::is_current(&context);
-        let ready = conditions::ready(&reported, has_network).is_true;
-        let config = &context.config;
-        let is_overwritten = match context.nodes.get("", &config.node_name) {
-            Some(node) => ready_condition(&node) != Some(ready),
-            None => *node_changes.borrow() > 0,
-        };
-        let (node, store) = (Arc::clone(&context), context.images.store().clone());
-        let read_health = move || node_health(&node, &read_memory_and_disk(&node.config.data_dir), has_network);
-        let data_dir = config.data_dir.clone();
-        let readings = task::spawn_blocking(move || (read_health(), images(&store), disk::check(&data_dir))).await;
-        let Ok((health, images, disk)) = readings else {
-            continue;
-        };
-        context.problems.record(Problem::DiskFailed, &disk);
-        let devices = context.devices.amounts();
-        let all_conditions = all_conditions(health, &reported);
-        let fingerprint = json!([devices, format!("{all_conditions:?}"), images]);
-        let due = is_overwritten
-            || written
-                .as_ref()
-                .is_none_or(|(old, at)| *old != fingerprint || now.duration_since(*at).abs().as_secs() >= 300);
-        if !due {
-            continue;
-        }
-        let data_dir = config.data_dir.clone();
-        let Ok(machine) = task::spawn_blocking(move || read_machine(&data_dir)).await else {
-            continue;
-        };
-        let path = format!("/api/v1/nodes/{}", config.node_name);
-        let old: Value = match config.client.get(&path).await {
-            Ok(node) => node,
-            Err(error) if error.is_not_found() => {
-                tracing::warn!(node = config.node_name, "Found the Node deleted, registering it again");
-                register_observed(config, support::annotations(&context).await, |_failure| {}).await
-            }
-            Err(error) => {
-                tracing::debug!(%error, "Could not read the node");
-                continue;
-            }
-        };
-        let mut body = json!({"status": status(config, &machine, health, images, &old["status"], now)});
-        body["status"]["conditions"] = with_times(all_conditions, &old["status"], now).into();
-        body["status"]["addresses"] = addresses::patch(&context.addressing.node_ips, &config.node_name, &old["status"]);
-        for (name, capacity, allocatable) in devices {
-            body["status"]["capacity"][&name] = capacity.to_string().into();
-            body["status"]["allocatable"][&name] = allocatable.to_string().into();
-        }
-        body["status"]["runtimeHandlers"] = runtime_handlers(context.runtime.features(), &machine.kernel);
-        match config
-            .client
-            .patch::<Value>(&format!("{path}/status"), PatchKind::Strategic, &body)
-            .await
-        {
-            Ok(_) => written = Some((fingerprint, now)),
-            Err(error) => tracing::warn!(node = config.node_name, %error, "Could not write the node's status"),
-        }
-    }
-}
-
-fn images(store: &trierarch_images::Store) -> Vec<Value> {
-    let mut list: Vec<_> = store.list().unwrap_or_default();
-    list.sort_by_key(|image| std::cmp::Reverse(image.size_bytes));
-    list.iter()
-        .take(IMAGES_MAX)
-        .map(|image| json!({"names": image.all_names(), "sizeBytes": image.size_bytes}))
-        .collect()
 }
 
 #[cfg(test)]

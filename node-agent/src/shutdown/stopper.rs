@@ -1,7 +1,7 @@
 //! Carries out [`super::plan`] for every container that runs on the node.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -52,20 +52,6 @@ impl RunningPod {
 ///
 /// # Errors
 /// Returns an error if the node's containers cannot be read. No container has been stopped then.
-pub async fn stop_without_agent(
-    data_dir: &Path,
-    cgroup_parent: String,
-    node_ip: Ipv4Addr,
-    limit: Option<Duration>,
-    progress: impl FnMut(Vec<String>),
-) -> anyhow::Result<()> {
-    stop_without_agent_at(data_dir, cgroup_parent, node_ip.into(), limit, progress).await
-}
-
-/// Like [`stop_without_agent`], for a node whose primary address has either family.
-///
-/// # Errors
-/// Returns the same errors as [`stop_without_agent`].
 pub async fn stop_without_agent_at(
     data_dir: &Path,
     cgroup_parent: String,

@@ -1,5 +1,6 @@
 //! The streaming port: logs, exec, attach, port-forward and the masters' tunnel into the pod network.
 
+pub(crate) mod acceptor;
 mod auth;
 mod configz;
 mod connect;

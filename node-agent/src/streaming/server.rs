@@ -22,6 +22,7 @@ use trierarch_api::diagnostics::{self, PodDiagnostics};
 use trierarch_api::ping;
 use trierarch_client::Reflector;
 use trierarch_runtime::{ContainerState, ContainerStatus, SandboxState, SandboxStatus};
+use trierarch_supervision::{ComponentList, Reporter};
 
 use super::access::{Peer, required_permission};
 use super::authorizer::Authorizer;
@@ -32,6 +33,7 @@ use super::reviewed_stream::{ReviewedStream, Reviews};
 use super::unauthorized::{Slot, UnauthorizedConnections};
 use super::{channels, configz, listeners, node_logs, spdy_session, websocket};
 use crate::config::AgentConfig;
+pub use crate::deprecated::streaming_server::*;
 use crate::error::AgentError;
 use crate::fence::permit;
 use crate::pod::containers::container_id;
@@ -55,6 +57,9 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 const KEEPALIVE_PROBES: u32 = 4;
 /// The maximum number of pods whose diagnostics are collected at a time. Each needs a thread.
 const CONCURRENT_DIAGNOSTICS_MAX: usize = 4;
+/// A master sets this header once it has checked that the user may run experiments, and that they are enabled. It
+/// removes all `x-remote-*` headers from the requests that it only proxies.
+const EXPERIMENT_HEADER: &str = "x-remote-experiment";
 
 pub(super) type Body = BoxBody<Bytes, Infallible>;
 /// The stream that an upgraded connection contains.
@@ -73,16 +78,11 @@ impl Listener {
     }
 }
 
-/// Opens the streaming port.
+/// Opens the streaming port. The default address also accepts IPv6 if the node has that family.
 ///
 /// # Errors
 /// Returns an error if the address cannot be bound, or if the CA certificate is invalid.
-pub async fn bind(config: &AgentConfig) -> Result<Listener, AgentError> {
-    bind_for(config, &[])
-}
-
-/// Like [`bind`], but the default address also accepts IPv6 if the node has that family.
-pub(crate) fn bind_for(config: &AgentConfig, node_ips: &[std::net::IpAddr]) -> Result<Listener, AgentError> {
+pub(crate) fn open(config: &AgentConfig, node_ips: &[std::net::IpAddr]) -> Result<Listener, AgentError> {
     let verifier = config
         .trust()
         .map(|trust| trust.client_verifier(trierarch_client::trust::ClientAuth::Optional))
@@ -101,7 +101,9 @@ pub(crate) fn bind_for(config: &AgentConfig, node_ips: &[std::net::IpAddr]) -> R
     })
 }
 
-struct Server {
+/// The port, and the state that its connections share.
+pub(crate) struct Server {
+    listener: Listener,
     context: Arc<StorageContext>,
     pods: Reflector<Pod>,
     authorizer: Arc<Authorizer>,
@@ -110,38 +112,30 @@ struct Server {
     probe_turns: tokio::sync::Semaphore,
 }
 
-/// Accepts and serves connections for as long as the agent runs.
-pub async fn serve(context: Arc<StorageContext>, pods: Reflector<Pod>, listener: Listener) {
-    let server = Arc::new(Server {
-        authorizer: Arc::new(Authorizer::new(
-            context.client().clone(),
-            context.config.node_name.clone(),
-        )),
-        context,
-        pods,
-        rates: parking_lot::Mutex::default(),
-        diagnostics_turns: tokio::sync::Semaphore::new(CONCURRENT_DIAGNOSTICS_MAX),
-        probe_turns: tokio::sync::Semaphore::new(super::diagnostics::pod_paths::CONCURRENT_MAX),
-    });
+/// Accepts connections forever. Each is served by a task of its own, which continues if this future is dropped.
+pub(crate) async fn accept_connections(server: Arc<Server>, reporter: Reporter) -> Infallible {
     let mut unauthorized = UnauthorizedConnections::new(UNAUTHORIZED_MAX);
     loop {
-        let (tcp, from) = match listener.tcp.accept().await {
+        let (tcp, from) = match server.listener.tcp.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 tracing::warn!(%error, "A streaming connection could not be accepted");
+                reporter.failed(&error);
                 // Usually all descriptors are in use: without a pause this would spin.
                 tokio::time::sleep(Duration::from_millis(50)).await;
                 continue;
             }
         };
-        let (tls, server) = (listener.tls.clone(), Arc::clone(&server));
+        reporter.succeeded();
+
+        let server = Arc::clone(&server);
         let slot = unauthorized.add(from.ip()).await;
         task::spawn(async move {
             let timed_out = async {
                 tokio::time::sleep(AUTHORIZATION_TIMEOUT).await;
                 slot.is_released()
             };
-            let mut serving = std::pin::pin!(server.serve_connection(tcp, tls, &slot));
+            let mut serving = std::pin::pin!(server.serve_connection(tcp, &slot));
             let result = tokio::select! {
                 result = &mut serving => result,
                 () = slot.evicted() => return,
@@ -224,9 +218,22 @@ fn decode(text: &str) -> String {
 }
 
 impl Server {
-    async fn serve_connection(&self, tcp: TcpStream, tls: TlsAcceptor, slot: &Slot) -> std::io::Result<()> {
+    pub(crate) fn new(context: Arc<StorageContext>, pods: Reflector<Pod>, listener: Listener) -> Arc<Self> {
+        let authorizer = Authorizer::new(context.client().clone(), context.config.node_name.clone());
+        Arc::new(Self {
+            listener,
+            context,
+            pods,
+            authorizer: Arc::new(authorizer),
+            rates: parking_lot::Mutex::default(),
+            diagnostics_turns: tokio::sync::Semaphore::new(CONCURRENT_DIAGNOSTICS_MAX),
+            probe_turns: tokio::sync::Semaphore::new(super::diagnostics::pod_paths::CONCURRENT_MAX),
+        })
+    }
+
+    async fn serve_connection(&self, tcp: TcpStream, slot: &Slot) -> std::io::Result<()> {
         set_socket_options(&tcp);
-        let stream = tls.accept(tcp).await?;
+        let stream = self.listener.tls.accept(tcp).await?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let peer = &certificate.map_or(Peer::Unknown, |certificate| Peer::of_certificate(certificate));
         let mut builder = hyper::server::conn::http1::Builder::new();
@@ -311,6 +318,11 @@ impl Server {
                 self.ping(request)
             }
             ["volumes"] => super::volumes::respond(&self.context, &self.pods, request),
+            ["components", "v1"] => {
+                let components = self.context.components.list();
+                json_response(&json!(ComponentList { components }))
+            }
+            ["components", "v1", name, "crash"] => self.crash(name, &request),
             ["runningpods"] => {
                 let context = Arc::clone(&self.context);
                 match task::spawn_blocking(move || super::running_pods::list(&context)).await {
@@ -387,6 +399,23 @@ impl Server {
                 return Ok(summary);
             }
             tokio::time::sleep(WINDOW_MIN).await;
+        }
+    }
+
+    /// Crashes a component. Only masters get here, but they also proxy for every user with the right `nodes/proxy`.
+    fn crash(&self, name: &str, request: &Request<Incoming>) -> Response<Body> {
+        if request.method() != Method::POST {
+            return text_response(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
+        }
+        if !request.headers().contains_key(EXPERIMENT_HEADER) {
+            let message = "Forbidden (a crash must be requested from a master that has experiments enabled)";
+            return text_response(StatusCode::FORBIDDEN, message);
+        }
+
+        if self.context.components.crash(name) {
+            text_response(StatusCode::ACCEPTED, "")
+        } else {
+            text_response(StatusCode::NOT_FOUND, format!("component {name:?} does not exist"))
         }
     }
 

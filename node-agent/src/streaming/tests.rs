@@ -13,11 +13,12 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use trierarch_client::Reflector;
 use trierarch_client::tls::{self, ClientIdentity};
+use trierarch_supervision::{Child, Tree};
 
-use super::server::{UNAUTHORIZED_MAX, bind, serve};
+use super::acceptor::Acceptor;
+use super::server::{Server, UNAUTHORIZED_MAX, open};
 use crate::AgentConfig;
 use crate::kubelet::tests::{context, fake_api};
-use crate::task::Task;
 
 #[derive(Clone, Copy)]
 enum Caller {
@@ -36,7 +37,7 @@ struct Agent {
     reviews: Arc<Mutex<Vec<Value>>>,
     /// The certificates that have been issued, by user name and group.
     identities: Mutex<HashMap<(&'static str, &'static str), Arc<ClientIdentity>>>,
-    _server: Task,
+    _server: Tree,
     _dir: tempfile::TempDir,
 }
 
@@ -85,22 +86,27 @@ impl Agent {
         );
         config.data_dir = dir.path().to_owned();
         config.streaming_address = (Ipv4Addr::LOCALHOST, 0).into();
-        let listener = bind(&config).await.unwrap();
+        let listener = open(&config, &[]).unwrap();
+        let address = listener.address();
+        let context = context(config);
+        let server = Server::new(
+            Arc::clone(&context.storage),
+            Reflector::start(client, "/pods"),
+            listener,
+        );
         Self {
-            address: listener.address(),
+            address,
             authority,
             reviews,
             identities: Mutex::default(),
-            _server: Task::spawn(serve(
-                Arc::clone(&context(config).storage),
-                Reflector::start(client, "/pods"),
-                listener,
-            )),
+            _server: context
+                .components
+                .start(vec![Child::new::<Acceptor>("streaming", server)]),
             _dir: dir,
         }
     }
 
-    /// Sends `METHOD TARGET` on a new connection and returns the response.
+    /// Sends `METHOD TARGET` on a new connection and returns the response. One header may follow on a second line.
     async fn send(&self, caller: Caller, line: &str) -> String {
         let (mut identity, mut header) = (None, String::new());
         match caller {
@@ -122,6 +128,10 @@ impl Agent {
         let connector = tokio_rustls::TlsConnector::from(Arc::new(tls::insecure(identity).unwrap()));
         let tcp = TcpStream::connect(self.address).await.unwrap();
         let mut stream = connector.connect("n1".try_into().unwrap(), tcp).await.unwrap();
+        let (line, header) = match line.split_once('\n') {
+            Some((line, extra)) => (line, format!("{header}{extra}\r\n")),
+            None => (line, header),
+        };
         let request = format!("{line} HTTP/1.1\r\nHost: n1\r\nConnection: close\r\n{header}\r\n");
         stream.write_all(request.as_bytes()).await.unwrap();
         let mut response = Vec::new();
@@ -137,7 +147,7 @@ impl Agent {
     }
 }
 
-#[tokio::test]
+#[actix::test]
 async fn tokens_and_certificates_get_the_access_that_a_master_grants() {
     let agent = Agent::start().await;
     let reader = Caller::Token("valid:get-proxy");
@@ -176,7 +186,7 @@ async fn tokens_and_certificates_get_the_access_that_a_master_grants() {
     assert_eq!(last["extra"][trierarch_api::users::NOT_BEFORE_KEY], json!([not_before]));
 }
 
-#[tokio::test]
+#[actix::test]
 async fn masters_need_no_review_and_results_are_cached() {
     let agent = Agent::start().await;
     assert_eq!(agent.status(MASTER, "GET /pods").await, 200);
@@ -187,7 +197,7 @@ async fn masters_need_no_review_and_results_are_cached() {
     assert_eq!(agent.reviews.lock().len(), 2);
 }
 
-#[tokio::test]
+#[actix::test]
 async fn outage_queries_wait_for_no_review_and_stop_after_a_revocation() {
     let agent = Agent::start().await;
     let query = format!("GET {}", crate::fence::permit::PATH);
@@ -200,7 +210,7 @@ async fn outage_queries_wait_for_no_review_and_stop_after_a_revocation() {
     }
 }
 
-#[tokio::test]
+#[actix::test]
 async fn idle_connections_do_not_keep_a_master_out() {
     let agent = Agent::start().await;
     let mut idle = Vec::new();
@@ -212,4 +222,23 @@ async fn idle_connections_do_not_keep_a_master_out() {
     // The master was served without waiting for the idle connections to time out.
     let still_open = idle[UNAUTHORIZED_MAX - 1].try_read(&mut [0]).unwrap_err();
     assert_eq!(still_open.kind(), std::io::ErrorKind::WouldBlock);
+}
+
+#[actix::test]
+async fn only_an_experiment_of_a_master_crashes_a_component() {
+    let agent = Agent::start().await;
+    let experiment = "POST /components/v1/streaming/crash\nx-remote-experiment: 1";
+    for (caller, line, expected) in [
+        (Caller::Anonymous, "GET /components/v1", 401),
+        (Caller::Token("valid:create-proxy"), experiment, 403),
+        (MASTER, "POST /components/v1/streaming/crash", 403),
+        (MASTER, "GET /components/v1/streaming/crash", 405),
+        (MASTER, "POST /components/v1/none/crash\nx-remote-experiment: 1", 404),
+        (MASTER, experiment, 202),
+    ] {
+        assert_eq!(agent.status(caller, line).await, expected, "{line}");
+    }
+
+    let list = agent.send(Caller::Token("valid:get-proxy"), "GET /components/v1").await;
+    assert!(list.contains(r#""restarts":1"#), "{list}");
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context as _, bail};
 use tokio::sync::Notify;
 use trierarch_agent::AgentConfig;
-use trierarch_agent::config::HostFirewall;
+use trierarch_agent::config::{Config, HostFirewall};
 use trierarch_agent::node::bootstrap::{Identity, Join};
 use trierarch_client::JoinToken;
 use trierarch_client::token::Admits;
@@ -157,7 +157,7 @@ fn check_token(join: &Join) -> anyhow::Result<()> {
 /// Runs the node agent until SIGTERM. Pods keep running after it exits.
 ///
 /// # Errors
-/// Fails if the agent cannot start.
+/// Fails if the agent cannot start, or if one of its vital components fails.
 pub fn run(mut args: Args) -> anyhow::Result<()> {
     // `node-init` blocks SIGTERM and SIGCHLD to read them from a descriptor, and its children inherit the mask
     nix::sys::signal::SigSet::empty()
@@ -226,9 +226,11 @@ pub fn run(mut args: Args) -> anyhow::Result<()> {
             .unwrap_or(Ipv4Addr::UNSPECIFIED);
         extras.on_restart_needed = Some(Arc::clone(&families_changed));
         (extras.network, extras.node_ips) = (Some(args.networks.settings()), node_ips);
-        let config = agent_config(args, &name, ipv4, &identity, images_dir);
-        actix_rt::spawn(identity.clone().rotate_client_certificate());
-        actix_rt::spawn(identity.rotate_serving_certificate());
+        let config = Config {
+            node: agent_config(args, &name, ipv4, &identity, images_dir),
+            extras,
+            identity: Some(identity),
+        };
         let mut after_stop = AfterStop::Exit;
         let stop = async {
             tokio::select! {
@@ -236,10 +238,10 @@ pub fn run(mut args: Args) -> anyhow::Result<()> {
                 () = families_changed.notified() => after_stop = AfterStop::Restart,
             }
         };
-        trierarch_agent::run::run_with(config, extras, stop).await?;
+        trierarch_agent::run::run_agent(config, Box::pin(stop)).await?;
         Ok(after_stop)
     };
-    let runtime = trierarch_agent::threads::runtime()?;
+    let runtime = trierarch_supervision::runtime()?;
     let run = || actix_rt::System::with_tokio_rt(|| runtime).block_on(node);
     restart::on_change(detected, masters, run)
 }

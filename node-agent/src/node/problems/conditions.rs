@@ -1,6 +1,6 @@
 //! Decides which conditions a Node has, given its problems.
 
-use trierarch_api::node_problems::{DEGRADED, NETWORK_UNAVAILABLE, Problem};
+use trierarch_api::node_problems::{COMPONENTS_FAILING, DEGRADED, NETWORK_UNAVAILABLE, Problem};
 
 use super::Reported;
 
@@ -24,8 +24,8 @@ impl Condition {
     }
 }
 
-/// Returns the conditions `NetworkUnavailable` and `Degraded`.
-pub(in crate::node) fn of_components(reported: &Reported) -> [Condition; 2] {
+/// Returns the conditions `NetworkUnavailable`, `Degraded` and `ComponentsFailing`.
+pub(in crate::node) fn of_components(reported: &Reported) -> [Condition; 3] {
     let healthy = [
         (
             NETWORK_UNAVAILABLE,
@@ -33,6 +33,11 @@ pub(in crate::node) fn of_components(reported: &Reported) -> [Condition; 2] {
             "the node's routes, rules and DNS server have no failure",
         ),
         (DEGRADED, "NoProblems", "the node has no other problem"),
+        (
+            COMPONENTS_FAILING,
+            "ComponentsHealthy",
+            "no component of the agent is failing or stalled",
+        ),
     ];
     healthy.map(|(kind, reason, message)| {
         failed(reported, kind, true).unwrap_or_else(|| Condition::new(kind, false, reason, message))
@@ -82,7 +87,7 @@ mod tests {
 
     /// Returns whether the node is ready, has no network, and is degraded.
     fn states(problems: &[Problem]) -> [bool; 3] {
-        let [network, degraded] = of_components(&having(problems));
+        let [network, degraded, _] = of_components(&having(problems));
         [ready(&having(problems), true), network, degraded].map(|condition| condition.is_true)
     }
 
@@ -93,6 +98,13 @@ mod tests {
         assert_eq!(states(&[Problem::DiskFailed]), [false, false, false]);
         assert_eq!(states(&[Problem::PolicyRulesFailed]), [true, true, false]);
         assert_eq!(states(&[Problem::AppArmorParserMissing]), [true, false, true]);
+    }
+
+    #[test]
+    fn failing_components_change_only_their_own_condition() {
+        let [.., components] = of_components(&having(&[Problem::ComponentsFailing]));
+        assert!(components.is_true && !Problem::ComponentsFailing.is_blocking());
+        assert_eq!(states(&[Problem::ComponentsFailing]), [true, false, false]);
     }
 
     #[test]
@@ -108,7 +120,7 @@ mod tests {
 
     #[test]
     fn a_condition_lists_all_its_problems() {
-        let [network, _] = of_components(&having(&[Problem::DnsFailed, Problem::ServiceRulesFailed]));
+        let [network, ..] = of_components(&having(&[Problem::DnsFailed, Problem::ServiceRulesFailed]));
         assert_eq!(network.reason, "ServiceRulesFailed,DNSFailed");
         assert_eq!(
             network.message,

@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 pub(crate) use trierarch_api::node_problems::Problem;
 use trierarch_metrics::Scrape;
+use trierarch_supervision::ComponentStatus;
 
 /// How long a problem must last before it is reported. Most failures are repaired by the next attempt.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
@@ -88,6 +89,19 @@ impl Problems {
             state.pod_network_error = error;
             has_changed
         });
+    }
+
+    /// Records which of the agent's components are unhealthy.
+    pub(super) fn record_components(&self, components: &[ComponentStatus]) {
+        let texts = Vec::from_iter(components.iter().filter_map(ComponentStatus::problem));
+        self.set(
+            Problem::ComponentsFailing,
+            (!texts.is_empty()).then(|| texts.join("; ")),
+        );
+    }
+
+    fn began_at(&self, problem: Problem) -> Option<Instant> {
+        Some(self.0.borrow().entries.get(&problem)?.report_at - REPORT_AFTER)
     }
 
     /// Returns a receiver that is notified when a problem begins or ends.

@@ -9,8 +9,10 @@ use std::time::Duration;
 use tokio::time::Instant;
 use trierarch_api::node_problems::object_name;
 use trierarch_client::{Client, Request};
+use trierarch_supervision::{self as supervision, Component, StartError};
 
 use super::{Problem, Problems, list};
+use crate::context::NodeContext;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -52,36 +54,93 @@ impl Contact {
     }
 }
 
-/// Keeps the problems of the client's reflectors in the registry.
-pub(crate) async fn follow(client: Client, node: String, problems: Problems) {
-    follow_with_interval(client, node, problems, PROBE_INTERVAL).await;
+#[derive(Clone)]
+pub(crate) struct Input {
+    client: Client,
+    node: String,
+    problems: Problems,
+    probe_interval: Duration,
 }
 
-async fn follow_with_interval(client: Client, node: String, problems: Problems, probe_interval: Duration) {
-    let (mut reports, mut contact, mut next_probe) = (client.freshness().subscribe(), Contact::default(), None);
-    loop {
-        let report = reports.borrow_and_update().clone();
-        let overdue = report.stale.iter().filter(|stale| contact.is_overdue(stale.since));
+impl Input {
+    pub(crate) fn new(context: &NodeContext) -> Self {
+        Self {
+            client: context.client().clone(),
+            node: context.config.node_name.clone(),
+            problems: context.problems.clone(),
+            probe_interval: PROBE_INTERVAL,
+        }
+    }
+}
+
+/// Keeps the problems of the client's reflectors in the registry.
+pub(crate) struct Staleness {
+    input: Input,
+    contact: Contact,
+    is_probe_planned: bool,
+}
+
+pub(crate) enum Message {
+    /// A cache has become stale, has caught up or has skipped an object.
+    ReportChanged,
+    /// The masters must be probed, because a cache is still stale.
+    ProbeDue,
+}
+
+impl Component for Staleness {
+    type Input = Input;
+    type Message = Message;
+
+    async fn start(input: Input, actor: &supervision::Context<Message>) -> Result<Self, StartError> {
+        actor.on_change(input.client.freshness().subscribe(), || Message::ReportChanged);
+        actor.notify(Message::ReportChanged);
+
+        // A restart of this component must not make a node with a stale view ready.
+        let began_at = |problem| input.problems.began_at(problem);
+        let contact = Contact {
+            overdue_since: began_at(Problem::StaleView).max(began_at(Problem::WatchFailed)),
+            ..Contact::default()
+        };
+        Ok(Self {
+            input,
+            contact,
+            is_probe_planned: false,
+        })
+    }
+
+    async fn handle(&mut self, message: Message, actor: &supervision::Context<Message>) {
+        let Input {
+            client,
+            node,
+            problems,
+            probe_interval,
+        } = &self.input;
+        if matches!(message, Message::ProbeDue) {
+            self.contact
+                .probed(reaches_a_master(client, node).await, Instant::now());
+            self.is_probe_planned = false;
+        }
+
+        let report = client.freshness().subscribe().borrow().clone();
+        let overdue = report.stale.iter().filter(|stale| self.contact.is_overdue(stale.since));
         let overdue = Vec::from_iter(overdue.map(|stale| (stale.path.as_str(), stale.error.as_str())));
         for problem in [Problem::StaleView, Problem::WatchFailed] {
             problems.set(problem, describe(problem, &overdue));
         }
+
         // The decoder's errors are left to the log, because they may quote the data of a Secret.
         let skipped = report.undecodable.iter();
         let skipped = skipped.map(|object| object_name(plural(&object.path), &object.namespace, &object.name));
         problems.set(Problem::ObjectsSkipped, list(skipped));
+
         if report.stale.is_empty() {
-            (contact, next_probe) = (Contact::default(), None);
-        } else {
-            next_probe.get_or_insert_with(|| Instant::now() + probe_interval);
+            self.contact = Contact::default();
+            actor.cancel_timer(&Message::ProbeDue);
+        } else if !self.is_probe_planned {
+            actor.after(*probe_interval, Message::ProbeDue);
         }
-        tokio::select! {
-            changed = reports.changed() => if changed.is_err() { return },
-            Some(()) = futures::future::OptionFuture::from(next_probe.map(tokio::time::sleep_until)) => {
-                contact.probed(reaches_a_master(&client, &node).await, Instant::now());
-                next_probe = None;
-            }
-        }
+        self.is_probe_planned = !report.stale.is_empty();
+        actor.succeeded();
     }
 }
 
@@ -115,6 +174,7 @@ fn plural(path: &str) -> &str {
 mod tests {
     use serde_json::{Value, json};
     use trierarch_client::Reflector;
+    use trierarch_supervision::{Child, Components};
 
     use super::*;
 
@@ -155,16 +215,17 @@ mod tests {
         );
     }
 
-    #[tokio::test]
+    #[actix::test]
     async fn a_list_that_fails_while_the_master_responds_is_a_stale_view() {
         let client = crate::kubelet::tests::fake_api(async |_| json!("not a list")).await;
-        let (problems, interval) = (Problems::default(), Duration::from_millis(5));
-        let _task = crate::task::Task::spawn(follow_with_interval(
-            client.clone(),
-            "n1".to_owned(),
-            problems.clone(),
-            interval,
-        ));
+        let problems = Problems::default();
+        let input = Input {
+            client: client.clone(),
+            node: "n1".to_owned(),
+            problems: problems.clone(),
+            probe_interval: Duration::from_millis(5),
+        };
+        let _tree = Components::default().start(vec![Child::new::<Staleness>("staleness", input)]);
         let is_stale = async |expected: bool| {
             let mut states = problems.subscribe();
             let reached = states.wait_for(|state| state.entries.contains_key(&Problem::StaleView) == expected);

@@ -82,6 +82,8 @@ pub(crate) fn required_permission(method: &Method, segments: &[&str]) -> Option<
         "ping" => return None,
         // These sessions read and replace the data of any volume on the node.
         "volumes" => return None,
+        // Below the list are the routes that crash a component.
+        "components" if segments.len() > 2 => return None,
         // A WebSocket handshake is a GET. The kubelet therefore lets `get` run commands, although monitoring tools
         // commonly have that permission.
         "exec" | "attach" | "run" | "portForward" => ("create", &["proxy"]),

@@ -165,6 +165,7 @@ pub fn metrics(context: &StorageContext, pods: &Reflector<Pod>) -> String {
         .series(&[("node", &context.config.node_name)], true);
     collect_pods_and_volumes(context, pods, &mut scrape);
     context.problems.collect(&context.config.node_name, &mut scrape);
+    context.components.collect(&mut scrape);
     metrics::pods::collect(&mut scrape);
     metrics::runtime::collect(&mut scrape);
     metrics::masters::collect(&mut scrape, &|certificate| {
