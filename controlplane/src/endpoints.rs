@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use trierarch_api::resources::{ENDPOINT_SLICES, ENDPOINTS};
 use trierarch_api::{ApiError, GroupResource, ObjectKey, Reason};
 use trierarch_controllers::Cluster;
 use trierarch_primitives::ip::Family;
@@ -17,9 +18,6 @@ use crate::rounds::{Round, Rounds};
 /// The number of checks that a new leader skips before it treats a master as down, because it has not received any
 /// heartbeat responses yet.
 const INITIAL_CHECKS_SKIPPED: usize = 1;
-
-const SLICES: GroupResource = GroupResource::new("discovery.k8s.io", "endpointslices");
-const ENDPOINTS: GroupResource = GroupResource::new("", "endpoints");
 
 /// Builds the EndpointSlice that lists these masters. It uses the first master's port for all of them. Different ports
 /// would need several slices, and no Trierarch deployment uses them.
@@ -127,7 +125,7 @@ impl MasterEndpoints {
         self.log_changes(&live, &silent);
 
         let mut outcome = Ok(());
-        for (resource, wanted) in [(SLICES, slice(&addresses)), (ENDPOINTS, endpoints(&addresses))] {
+        for (resource, wanted) in [(ENDPOINT_SLICES, slice(&addresses)), (ENDPOINTS, endpoints(&addresses))] {
             if let Err(error) = write(&*self.cluster, &resource, &wanted).await {
                 tracing::debug!(%resource, %error, "Could not write the endpoints of the masters");
                 outcome = Err(error);

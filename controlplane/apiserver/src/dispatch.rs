@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::FutureExt as _;
+use trierarch_api::resources::COMPONENT_STATUSES;
 use trierarch_api::{ApiError, Kind, ObjectKey, Reason, Subresource, Verb};
 use trierarch_raft::Record;
 
@@ -483,7 +484,7 @@ async fn route_resource(authorized: &AuthorizedRequest<'_>) -> Result<ApiRespons
             let review = || crate::authorize::review::create(authorized, &kind);
             Box::pin(authorized.server.with_external(review)).await
         }
-        Verb::Get | Verb::List if kind.is(&components::STATUSES) => {
+        Verb::Get | Verb::List if kind.is(&COMPONENT_STATUSES) => {
             Box::pin(components::request(authorized, &kind)).await
         }
         Verb::Create => Box::pin(write::create_request(authorized, &kind)).await,

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use serde_json::{Value, json};
-pub(crate) use trierarch_api::resources::COMPONENT_STATUSES as STATUSES;
+use trierarch_api::resources::COMPONENT_STATUSES;
 use trierarch_api::{ApiError, Kind, Object};
 use trierarch_raft::{Cause, Guard, Op, Store, StoreError, Term, Txn, TxnId, View};
 
@@ -89,7 +89,7 @@ pub(crate) async fn request(authorized: &AuthorizedRequest<'_>, kind: &Arc<Kind>
     });
     let is_get = authorized.info.verb == "get";
     let body = match (format.form, items.first().filter(|_| is_get)) {
-        (_, None) if is_get => return Err(ApiError::not_found(&STATUSES, name)),
+        (_, None) if is_get => return Err(ApiError::not_found(&COMPONENT_STATUSES, name)),
         (Form::Table, _) => {
             let rows = items
                 .iter()

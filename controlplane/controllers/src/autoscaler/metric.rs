@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use trierarch_api::json::{at, items, or, str_field, unset};
 use trierarch_api::kinds::autoscaler::source;
 use trierarch_api::pod_resources::is_sidecar;
-use trierarch_api::{GroupResource, LabelSelector, Object, Quantity, Registry, Snapshot};
+use trierarch_api::resources::API_SERVICES;
+use trierarch_api::{LabelSelector, Object, Quantity, Registry, Snapshot};
 
 use super::AUTOSCALERS;
 use super::responses::Responses;
@@ -21,8 +22,6 @@ use crate::scalable::Scalable;
 
 /// Up to this many nodes, the autoscalers of a namespace always share one query for all its pods.
 const SHARED_QUERY_NODES_MAX: usize = 100;
-
-const API_SERVICES: GroupResource = GroupResource::new("apiregistration.k8s.io", "apiservices");
 
 pub(super) struct Workload<'a> {
     pub(super) namespace: &'a str,

@@ -14,8 +14,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use trierarch_api::json::{items, str_field};
+use trierarch_api::resources::AUTOSCALERS;
 use trierarch_api::snapshot::Change;
-use trierarch_api::{GroupResource, Object, ObjectKey, Registry, Snapshot, Uid};
+use trierarch_api::{Object, ObjectKey, Registry, Snapshot, Uid};
 
 use self::behavior::Recommendations;
 use self::metric::Workload;
@@ -33,7 +34,6 @@ use crate::runner::Context;
 use crate::scalable::Scalable;
 use crate::{conditions, keys};
 
-const AUTOSCALERS: GroupResource = GroupResource::new("autoscaling", "horizontalpodautoscalers");
 /// The interval at which each autoscaler is reconciled.
 pub const PERIOD: Duration = Duration::from_secs(5);
 const PENDING_METRICS_POLL_INTERVAL: Duration = Duration::from_millis(200);
