@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use trierarch_api::node_network::NodeNetwork;
-use trierarch_api::{GroupResource, ObjectKey, Snapshot as _};
+use trierarch_api::resources::NODES;
+use trierarch_api::{ObjectKey, Snapshot as _};
 use trierarch_primitives::ip::Family;
 use trierarch_raft::Timer;
 use trierarch_supervision::{Component, Context, StartError};
@@ -83,7 +84,6 @@ impl Housekeeping {
 
 /// Tells the connection table how many nodes there are, and which IPv6 addresses they have.
 fn register_nodes(api: &ApiServer) {
-    const NODES: GroupResource = GroupResource::new("", "nodes");
     let view = api.store.view();
     api.connections
         .set_node_count(view.count(&ObjectKey::prefix(&NODES, None)));
