@@ -59,7 +59,11 @@ async fn write(server: &Arc<ApiServer>, range: &AddressRange) -> anyhow::Result<
     server.store().linearizable_view(TIMEOUT).await?;
     let local = Local::new(Arc::clone(server), User::system("system:apiserver"));
     // Each master records its option, so that a restart with the same option does not undo a later change.
-    let record = format!("trierarch.io/option-of-master-{}", server.store().node_id());
+    let record = format!(
+        "{}{}",
+        trierarch_api::annotations::OPTION_OF_MASTER,
+        server.store().node_id()
+    );
     let (mut service, snapshot) = (range.to_service(), local.snapshot());
     service["metadata"]["annotations"][&record] = range.to_string().into();
     let Some(stored) = snapshot.get(&SERVICES, NAMESPACE, RANGE_SERVICE) else {

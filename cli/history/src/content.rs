@@ -1,6 +1,7 @@
 //! Separates the fields that a user sets from those that the server and the controllers maintain.
 
 use serde_json::Value;
+use trierarch_api::annotations::{self, Treatment};
 use trierarch_api::json::{str_field, unset};
 
 use crate::merge::merge;
@@ -18,9 +19,8 @@ const SERVER_METADATA: [&str; 7] = [
     "selfLink",
 ];
 
-const CONTROLLER_ANNOTATIONS: [&str; 22] = [
-    "autoscaling.trierarch.io/conditions",
-    "autoscaling.trierarch.io/currentMetrics",
+/// The annotations that Kubernetes defines for its controllers. Ours are marked as [`Treatment::Bookkeeping`].
+const CONTROLLER_ANNOTATIONS: [&str; 12] = [
     "deployment.kubernetes.io/desired-replicas",
     "deployment.kubernetes.io/max-replicas",
     "deployment.kubernetes.io/revision",
@@ -33,14 +33,6 @@ const CONTROLLER_ANNOTATIONS: [&str; 22] = [
     "volume.beta.kubernetes.io/storage-provisioner",
     "volume.kubernetes.io/selected-node",
     "volume.kubernetes.io/storage-provisioner",
-    trierarch_api::claims::ANNOTATION,
-    trierarch_api::cluster_network::SETTINGS_ANNOTATION,
-    trierarch_api::cluster_network::SUPPORT_ANNOTATION,
-    trierarch_api::cluster_network::WIREGUARD_ANNOTATION,
-    trierarch_api::departure::APPLIED,
-    trierarch_api::departure::LEFT,
-    trierarch_client::rotation::APPLIED_ANNOTATION,
-    trierarch_client::rotation::WANTED_ANNOTATION,
 ];
 
 /// Returns the API group and the kind of an object.
@@ -66,11 +58,17 @@ pub(crate) fn remove(object: &mut Value, pointer: &str, fields: &[&str]) {
     }
 }
 
+/// Removes those of Trierarch's annotations that have this treatment.
+pub(crate) fn remove_annotations(object: &mut Value, treatment: Treatment) {
+    remove(object, "/metadata/annotations", &annotations::treated_as(treatment));
+}
+
 /// Returns an object without its status, the server's metadata and the controllers' annotations.
 pub(crate) fn without_bookkeeping(object: &Value) -> Value {
     let mut object = object.clone();
     unset(&mut object, "status");
     remove(&mut object, "/metadata/annotations", &CONTROLLER_ANNOTATIONS);
+    remove_annotations(&mut object, Treatment::Bookkeeping);
     remove(&mut object, "/metadata", &SERVER_METADATA);
     object
 }

@@ -3,8 +3,9 @@
 use std::ops::Range;
 
 use serde_json::Value;
+use trierarch_api::annotations::{self, Treatment};
 use trierarch_api::json::{at, items, number, str_field, unset};
-use trierarch_api::volumes::{DIRECTORY_STATE, built_in_node};
+use trierarch_api::volumes::built_in_node;
 use trierarch_api::{backups, kept, transfer};
 
 use crate::content::{group_kind, remove};
@@ -25,13 +26,7 @@ pub(crate) fn keep_present_state(current: &Value, after: &mut Value) {
 /// directory. Also keeps the directory's location and its transfer, so that an undo neither repeats nor reverses a move.
 pub(crate) fn keep_directory_state(latest: &Value, after: &mut Value) {
     if group_kind(latest) == ("", "PersistentVolume") {
-        // A bound volume that is marked as kept again would get the reclaim policy `Delete`.
-        for name in [
-            DIRECTORY_STATE,
-            transfer::ANNOTATION,
-            transfer::COMPLETED,
-            kept::CLAIM_UID,
-        ] {
+        for name in annotations::treated_as(Treatment::VolumeState) {
             match latest["metadata"]["annotations"].get(name) {
                 Some(state) => after["metadata"]["annotations"][name] = state.clone(),
                 None => remove(after, "/metadata/annotations", &[name]),

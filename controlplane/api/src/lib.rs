@@ -38,13 +38,13 @@ pub use codec::decode::FieldValidation;
 pub use codec::{decode, protobuf};
 #[doc(hidden)]
 pub use contracts::failures;
-#[doc(hidden)]
-pub use contracts::unreadable;
 pub use contracts::{
     address_range, app_armor, attach, authors, backups, claims, cluster_network, departure, dev, diagnostics, exposure,
     failover, fencing, image_lookup, ingress, kept, node_network, node_ports, node_problems, ping, placement,
     pod_resources, pod_tunnel, pull_progress, scale_to_zero, service_cidr, transfer, users, volumes,
 };
+#[doc(hidden)]
+pub use contracts::{annotations, unreadable};
 pub use model::kind::{GroupResource, Kind, Registry, Scope, Subresource, Verb};
 pub use model::object::{Object, ObjectKey, Uid};
 #[doc(hidden)]

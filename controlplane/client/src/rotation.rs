@@ -13,9 +13,9 @@ use sha2::{Digest as _, Sha256};
 /// The path at which masters serve the [`PublicCredentials`], without authentication.
 pub const PATH: &str = "/trierarch/v1/credentials";
 /// The Node annotation that identifies the cluster's current credentials.
-pub const WANTED_ANNOTATION: &str = "trierarch.io/credentials-wanted";
+pub const WANTED_ANNOTATION: &str = trierarch_api::annotations::CREDENTIALS_WANTED;
 /// The Node annotation that identifies the credentials that the agent and its pods use.
-pub const APPLIED_ANNOTATION: &str = "trierarch.io/credentials-applied";
+pub const APPLIED_ANNOTATION: &str = trierarch_api::annotations::CREDENTIALS_APPLIED;
 
 /// The public part of the cluster's credentials.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -13,7 +13,7 @@ use crate::model::Gateway;
 /// Other implementations set this label too, and it cannot hold long names, so use [`gateway_of_service`].
 pub const GATEWAY_NAME_LABEL: &str = "gateway.networking.k8s.io/gateway-name";
 /// Lists the keys that were copied from the Gateway, as JSON, so that they can be removed without affecting others.
-const COPIED_KEYS_ANNOTATION: &str = "trierarch.io/gateway-metadata";
+const COPIED_KEYS_ANNOTATION: &str = trierarch_api::annotations::GATEWAY_METADATA;
 const METADATA_FIELDS: [&str; 2] = ["labels", "annotations"];
 
 /// Returns the name of a Gateway's Service, which is in the Gateway's namespace.

@@ -21,7 +21,7 @@ use crate::pod::quantity::ResourceList;
 use crate::pod::usage::Usage;
 
 /// The label of a node whose agent runs in a user namespace.
-const ROOTLESS_LABEL: &str = "trierarch.io/rootless";
+const ROOTLESS_LABEL: &str = trierarch_api::annotations::ROOTLESS_LABEL;
 
 /// Returns the node's capacity: its configured share of the host's resources.
 pub fn capacity(config: &AgentConfig, machine: &Machine) -> ResourceList {

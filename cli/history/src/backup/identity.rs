@@ -9,7 +9,7 @@ use trierarch_api::json::{at, str_field};
 use super::model::{Options, name};
 
 /// The annotation of a restored namespace with the UIDs of the namespaces that it continues, separated by commas.
-pub(super) const FORMER_UIDS: &str = "backup.trierarch.io/former-namespace-uids";
+pub(super) const FORMER_UIDS: &str = trierarch_api::annotations::FORMER_NAMESPACE_UIDS;
 const ENFORCE_LABEL: &str = "pod-security.kubernetes.io/enforce";
 
 /// Returns the UID of a namespace, and those of the namespaces from which it was restored.

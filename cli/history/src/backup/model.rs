@@ -7,7 +7,7 @@ use serde_json::Value;
 use crate::target::Target;
 
 /// The annotation with the backup's name, by which a repeated restore recognises its claims and owned objects.
-pub(super) const RESTORED_FROM: &str = "backup.trierarch.io/restored-from";
+pub(super) const RESTORED_FROM: &str = trierarch_api::annotations::RESTORED_FROM;
 
 /// What the user has asked for.
 #[derive(Clone, Debug, Default)]

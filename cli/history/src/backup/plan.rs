@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use trierarch_api::annotations::Treatment;
 use trierarch_api::backups::{self, Contents};
 use trierarch_api::json::{at, has, items, str_field, unset};
 
 use super::claims::{self, Source};
 use super::model::{Cluster, Options, Plan, RESTORED_FROM, Step, is_claim, name};
 use super::{identity, renamed, shared_files};
-use crate::content::{group_kind, is_terminating, remove};
+use crate::content::{group_kind, is_terminating, remove, remove_annotations};
 use crate::namespace::{Stage, has_finished, is_created_by_controller, is_transient};
 use crate::plan::controller;
 use crate::target::Target;
@@ -254,7 +255,7 @@ impl Planner<'_> {
         }
         // An owner reference with a UID from the backup would make the garbage collector delete the object.
         let is_owned = unset(&mut object["metadata"], "ownerReferences").is_some();
-        remove(&mut object, "/metadata/annotations", &[RESTORED_FROM]);
+        remove_annotations(&mut object, Treatment::RestoreMarker);
         if is_owned || is_claim(stored) {
             object["metadata"]["annotations"][RESTORED_FROM] = json!(self.contents.backup.name);
         }

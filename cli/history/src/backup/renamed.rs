@@ -1,11 +1,11 @@
 //! Changes the objects of a copy under another name, so that it takes nothing from the original.
 
 use serde_json::{Value, json};
+use trierarch_api::annotations::Treatment;
 use trierarch_api::json::{items_mut, str_field, unset};
 use trierarch_api::{backups, ingress};
 
-use super::identity::FORMER_UIDS;
-use crate::content::{group_kind, remove};
+use crate::content::{group_kind, remove, remove_annotations};
 use crate::helm;
 
 const NAME_LABEL: &str = "kubernetes.io/metadata.name";
@@ -39,11 +39,7 @@ pub(super) fn exclusion(object: &Value) -> Option<&'static str> {
 pub(super) fn adapt_namespace(namespace: &mut Value) -> Option<&'static str> {
     *namespace = crate::content::without_last_applied(namespace.take());
     let has_hosts = namespace["metadata"]["annotations"][ingress::ASSIGN_ANNOTATION].is_string();
-    remove(
-        namespace,
-        "/metadata/annotations",
-        &[ingress::ASSIGN_ANNOTATION, FORMER_UIDS],
-    );
+    remove_annotations(namespace, Treatment::OriginalNamespaceOnly);
     has_hosts.then_some("does not get the host names that are assigned to the original")
 }
 

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use trierarch_api::annotations::Treatment;
 use trierarch_api::json::{at, flag, items, str_field};
-use trierarch_api::scale_to_zero;
 
 use super::model::name;
-use crate::content::{group_kind, remove};
+use crate::content::{group_kind, remove_annotations};
 
 /// The fields of a volume that cannot refer to data of another namespace.
 const PRIVATE_FIELDS: [&str; 10] = [
@@ -56,11 +56,7 @@ pub(super) fn stop(object: &mut Value) -> Option<&'static str> {
         ("apps", "Deployment" | "StatefulSet" | "ReplicaSet") | ("", "ReplicationController") => {
             object["spec"]["replicas"] = json!(0);
             // Otherwise a request could scale it up.
-            remove(
-                object,
-                "/metadata/annotations",
-                &[scale_to_zero::AFTER, scale_to_zero::WRITES_REPLICAS],
-            );
+            remove_annotations(object, Treatment::StartsPods);
             Some("has 0 replicas in the copy")
         }
         ("batch", "CronJob" | "Job") => {

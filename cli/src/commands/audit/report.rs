@@ -6,7 +6,7 @@ use trierarch_console::terminal::is_unsafe;
 use trierarch_controlplane::audit::{API_VERSION, MasterLog};
 
 /// The annotation that names the master whose log contains an event.
-const MASTER_ANNOTATION: &str = "trierarch.io/master";
+const MASTER_ANNOTATION: &str = trierarch_api::annotations::AUDIT_MASTER;
 /// Longer cells are cut, so that one request cannot widen the whole table.
 const CELL_CHARS_MAX: usize = 100;
 

@@ -15,7 +15,7 @@ use crate::snapshot::item::Item;
 use crate::view::{Lookup, View};
 
 const LOST: &str = "the node does not respond";
-const ROOTLESS_LABEL: &str = "trierarch.io/rootless";
+const ROOTLESS_LABEL: &str = trierarch_api::annotations::ROOTLESS_LABEL;
 
 /// Returns all problems of a node.
 pub(super) fn check_all(view: &View<'_>, node: &Item) -> Vec<Finding> {

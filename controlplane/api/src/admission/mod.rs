@@ -2,6 +2,8 @@
 //! policies and webhook configurations. This module only makes decisions. The API server invokes it and calls the
 //! webhooks.
 
+#[doc(hidden)]
+pub mod annotations;
 pub mod claims;
 pub mod classes;
 pub mod configuration;

@@ -20,14 +20,14 @@ use crate::values::json::{str_field, texts};
 pub const NAMESPACE: &str = "kube-system";
 /// The Service that has the [`ANNOTATION`].
 pub const RANGE_SERVICE: &str = "trierarch-address-range";
-pub const ANNOTATION: &str = "trierarch.io/load-balancer-range";
+pub const ANNOTATION: &str = crate::annotations::LOAD_BALANCER_RANGE;
 /// The LoadBalancer Service that holds the address of all Ingresses. Each node sends its traffic to its own proxy.
 pub const INGRESS_SERVICE: &str = "trierarch-ingress-address";
 /// The type of the condition whose message has a Service's floating addresses or, if it is false, why there is none. A
 /// master of an earlier release takes the address for another controller's, and leaves it unchanged.
-pub const CONDITION: &str = "trierarch.io/FloatingAddress";
+pub const CONDITION: &str = crate::annotations::FLOATING_ADDRESS_CONDITION;
 /// The type of the condition that says why a dual-stack Service has only one floating address. It is false or absent.
-pub const BOTH_FAMILIES_CONDITION: &str = "trierarch.io/FloatingAddressOfEachFamily";
+pub const BOTH_FAMILIES_CONDITION: &str = crate::annotations::FLOATING_ADDRESS_OF_EACH_FAMILY_CONDITION;
 /// A node with this label receives no traffic of load balancers.
 pub const EXCLUDED_LABEL: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
 /// The annotations that request a fixed address: those of MetalLB, kube-vip and Cilium, in the order of precedence.

@@ -6,5 +6,5 @@
 /// The namespace that has the [`DEFAULT_LABEL`].
 pub const NAMESPACE: &str = "kube-system";
 /// If its value is [`RUNTIME_DEFAULT`], nodes with AppArmor confine the containers that request no profile.
-pub const DEFAULT_LABEL: &str = "trierarch.io/default-apparmor-profile";
+pub const DEFAULT_LABEL: &str = crate::annotations::DEFAULT_APPARMOR_PROFILE_LABEL;
 pub const RUNTIME_DEFAULT: &str = "RuntimeDefault";

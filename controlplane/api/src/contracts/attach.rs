@@ -5,4 +5,4 @@
 pub const FROM_START: &str = "from-start.v5.channel.trierarch.io";
 /// The annotation with which a pod allows [`FROM_START`]. It is needed because permission to attach does not include
 /// permission to read logs.
-pub const FROM_START_ALLOWED: &str = "trierarch.io/attach-from-start";
+pub const FROM_START_ALLOWED: &str = crate::annotations::ATTACH_FROM_START;

@@ -10,7 +10,7 @@ use serde_json::Value;
 use crate::values::json::{ensure_object, object_field_mut, set, str_field, unset};
 
 /// The annotation that holds the [`Claims`] of an object as JSON.
-pub const ANNOTATION: &str = "trierarch.io/claims";
+pub const ANNOTATION: &str = crate::annotations::CLAIMS;
 
 /// The store's revision at the time of each claim, by host name or port. A claim without an entry precedes all others.
 pub type Claims = BTreeMap<String, u64>;

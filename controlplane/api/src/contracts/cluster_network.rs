@@ -19,13 +19,13 @@ pub const CONFIG_MAP: &str = "trierarch-network";
 /// The key of the ConfigMap that holds [`ClusterNetwork`] as JSON.
 pub const KEY: &str = "settings";
 /// The annotation of a Node that holds [`ClusterNetwork`] as JSON. A node cannot change it.
-pub const SETTINGS_ANNOTATION: &str = "network.trierarch.io/settings";
+pub const SETTINGS_ANNOTATION: &str = crate::annotations::NETWORK_SETTINGS;
 /// The annotation of a Node in which its agent publishes [`NodeSupport`] as JSON. Earlier releases do not set it.
-pub const SUPPORT_ANNOTATION: &str = "network.trierarch.io/support";
+pub const SUPPORT_ANNOTATION: &str = crate::annotations::NETWORK_SUPPORT;
 /// The annotation of a Node that makes its agent replace its WireGuard key, if the value is that key.
-pub const RETIRED_KEY_ANNOTATION: &str = "network.trierarch.io/retired-key";
+pub const RETIRED_KEY_ANNOTATION: &str = crate::annotations::NETWORK_RETIRED_KEY;
 /// The annotation of a Node in which its agent publishes its WireGuard key. Other nodes can read it.
-pub const WIREGUARD_ANNOTATION: &str = "network.trierarch.io/wireguard";
+pub const WIREGUARD_ANNOTATION: &str = crate::annotations::NETWORK_WIREGUARD;
 
 /// Returns whether a ConfigMap is the one that holds the settings.
 pub fn holds_settings(config_map: &Value) -> bool {

@@ -12,8 +12,8 @@
 use std::time::Duration;
 
 /// Annotation on a node's Lease: the EndpointSlice revision that the node's Service rules reflect.
-pub const APPLIED: &str = "trierarch.io/services-applied";
+pub const APPLIED: &str = crate::annotations::SERVICES_APPLIED;
 /// Annotation on a terminating pod: no node routes new connections to the pod any more.
-pub const LEFT: &str = "trierarch.io/endpoints-left";
+pub const LEFT: &str = crate::annotations::ENDPOINTS_LEFT;
 /// The maximum time that an agent waits for [`LEFT`].
 pub const HOLD_MAX: Duration = Duration::from_secs(5);

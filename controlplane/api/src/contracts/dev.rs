@@ -2,6 +2,6 @@
 
 /// The label that identifies the application. A person waits for such a pod, so its node checks its readiness as often
 /// as for a pod that scales to zero.
-pub const APPLICATION_LABEL: &str = "trierarch.io/dev";
+pub const APPLICATION_LABEL: &str = crate::annotations::DEV_LABEL;
 /// The annotation that names the pod's workload, and the version of its template and configuration.
-pub const VERSION_ANNOTATION: &str = "trierarch.io/dev-version";
+pub const VERSION_ANNOTATION: &str = crate::annotations::DEV_VERSION;

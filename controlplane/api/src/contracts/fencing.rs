@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 /// The condition by which an earlier agent promised to kill a pod when the node's Lease expired. The leader ignores it.
-pub const CONDITION: &str = "trierarch.io/Fenced";
+pub const CONDITION: &str = crate::annotations::FENCED_CONDITION;
 /// An agent of an earlier release killed pods with [`CONDITION`] this long after it began its last successful Lease
 /// renewal.
 pub const KILLED_AFTER: Duration = Duration::from_secs(22);

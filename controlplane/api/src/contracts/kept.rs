@@ -19,21 +19,21 @@ use crate::values::json::{at, has, str_field, unset};
 /// The parameter of a storage class that sets how long the data of a deleted claim is kept.
 pub const TIME_PARAMETER: &str = "keepDeletedFor";
 /// The annotation of a class or a volume that overrides [`TIME_PARAMETER`].
-pub const TIME_ANNOTATION: &str = "local.trierarch.io/keep-deleted-for";
+pub const TIME_ANNOTATION: &str = crate::annotations::KEEP_DELETED_FOR;
 /// The annotation with the time at which a kept volume expires.
-pub const UNTIL: &str = "local.trierarch.io/kept-until";
+pub const UNTIL: &str = crate::annotations::KEPT_UNTIL;
 /// The annotation with the UID in a kept volume's `claimRef`. The volume stops being kept when the two differ.
-pub const CLAIM_UID: &str = "local.trierarch.io/kept-claim-uid";
+pub const CLAIM_UID: &str = crate::annotations::KEPT_CLAIM_UID;
 /// The annotation with the UID of the namespace in which a volume was last bound.
-pub const NAMESPACE_UID: &str = "local.trierarch.io/namespace-uid";
+pub const NAMESPACE_UID: &str = crate::annotations::NAMESPACE_UID;
 /// The annotation by which an administrator lets a later namespace of the same name restore a kept volume.
-pub const APPROVED: &str = "local.trierarch.io/restore-approved";
+pub const APPROVED: &str = crate::annotations::RESTORE_APPROVED;
 /// Internal: the annotation of a kept volume whose directory was that of a volume with the policy `Retain`.
 #[doc(hidden)]
-pub const WAS_RETAINED: &str = "local.trierarch.io/was-retained";
+pub const WAS_RETAINED: &str = crate::annotations::WAS_RETAINED;
 /// Internal: the annotation of a kept volume whose expiry the controller has postponed.
 #[doc(hidden)]
-pub const POSTPONED: &str = "local.trierarch.io/expiry-postponed";
+pub const POSTPONED: &str = crate::annotations::EXPIRY_POSTPONED;
 /// The `status.reason` of a volume whose node has begun to remove the directory.
 pub const REMOVING_DATA: &str = "RemovingData";
 /// The reason of the event on a claim that cannot get the kept volume that it names.
@@ -42,6 +42,11 @@ pub const RESTORE_FAILED: &str = "RestoreFailed";
 pub const RESTORE_NOTICE: &str = "the claim gets the kept data";
 /// The reason why a claim cannot be restored if the data does not exist, or never belonged to that claim.
 pub const GONE: &str = "no data of this claim is kept: it has expired, was purged, or was never kept";
+
+/// How messages describe a valid [`TIME_ANNOTATION`] or [`TIME_PARAMETER`].
+pub(crate) const TIME_FORM: &str = "a duration such as 0, 90m or 7d";
+/// How messages describe a valid [`UNTIL`].
+pub(crate) const UNTIL_FORM: &str = "a time such as 2030-01-31T12:00:00Z";
 
 const DEFAULT_TIME: SignedDuration = SignedDuration::from_hours(24);
 const NAME_PREFIX: &str = "kept-";
@@ -208,8 +213,8 @@ pub(crate) fn annotation_warnings(object: &Value) -> Vec<String> {
     let time = annotation(object, TIME_ANNOTATION);
     let has_time = time.is_empty() || parse_time(time).is_some();
     [
-        (TIME_ANNOTATION, has_time, "a duration such as 0, 90m or 7d"),
-        (UNTIL, expiry(object).is_some(), "a time such as 2030-01-31T12:00:00Z"),
+        (TIME_ANNOTATION, has_time, TIME_FORM),
+        (UNTIL, expiry(object).is_some(), UNTIL_FORM),
     ]
     .into_iter()
     .filter(|(key, is_valid, _)| !is_valid && has(&object["metadata"]["annotations"], key))

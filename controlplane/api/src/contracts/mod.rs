@@ -1,6 +1,8 @@
 //! The annotations, protocols and rules on which masters, controllers, the scheduler and agents must agree.
 
 pub mod address_range;
+#[doc(hidden)]
+pub mod annotations;
 pub mod app_armor;
 pub mod attach;
 pub mod authors;

@@ -17,7 +17,7 @@ use crate::values::json::{at, has, items, number, str_field};
 
 /// The type of the condition whose message lists the node addresses that were assigned to a Service. If the status has
 /// different addresses, another controller set them, and they are left unchanged.
-pub const ASSIGNED_CONDITION: &str = "trierarch.io/NodeAddresses";
+pub const ASSIGNED_CONDITION: &str = crate::annotations::NODE_ADDRESSES_CONDITION;
 
 /// A port on the nodes' addresses. SCTP counts as TCP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]

@@ -13,14 +13,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::values::conditions::HasConditions;
-use crate::values::problem::{Path, Problems};
 
 /// Annotation on a Deployment: its idle time. Also the label on EndpointSlices that contains a [`Mark`].
-pub const AFTER: &str = "trierarch.io/scale-to-zero-after";
+pub const AFTER: &str = crate::annotations::SCALE_TO_ZERO_AFTER;
 /// Annotation on a Deployment: if `true`, `spec.replicas` is set to 0 while the Deployment is idle.
-pub const WRITES_REPLICAS: &str = "trierarch.io/scale-to-zero-writes-replicas";
+pub const WRITES_REPLICAS: &str = crate::annotations::SCALE_TO_ZERO_WRITES_REPLICAS;
 /// Annotation on a node's Lease: a [`Report`] as JSON. An agent of an earlier release does not set it.
-pub const REPORT: &str = "trierarch.io/service-use";
+pub const REPORT: &str = crate::annotations::SERVICE_USE;
 /// The type of the Deployment's condition. While it is true, the Deployment has no pods whatever `spec.replicas` is.
 pub const CONDITION: &str = "ScaledToZero";
 const IDLE_SECONDS: std::ops::RangeInclusive<u64> = 1..=720 * 3600;
@@ -40,26 +39,6 @@ fn checked(seconds: u64) -> Option<Duration> {
 /// Returns whether a Deployment has no pods because it is idle.
 pub fn is_scaled_to_zero(deployment: &Value) -> bool {
     deployment.is_condition_true(CONDITION)
-}
-
-pub(crate) fn validate(deployment: &Value, problems: &mut Problems) {
-    if let (Some(text), None) = (
-        deployment["metadata"]["annotations"][AFTER].as_str(),
-        idle_time(deployment),
-    ) {
-        let message = "must be a duration between 1s and 720h, such as 15m";
-        problems.invalid(&Path::new("metadata").child("annotations").key(AFTER), text, message);
-    }
-    if let Some(text) = deployment["metadata"]["annotations"][WRITES_REPLICAS].as_str()
-        && !matches!(text, "true" | "false")
-    {
-        let path = Path::new("metadata");
-        problems.invalid(
-            &path.child("annotations").key(WRITES_REPLICAS),
-            text,
-            "must be true or false",
-        );
-    }
 }
 
 /// The instruction to the nodes for one Service.

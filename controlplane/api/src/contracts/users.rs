@@ -18,7 +18,7 @@ pub const NAMESPACE: &str = "kube-system";
 /// The path that lists all records.
 pub const RECORDS_PATH: &str = "/api/v1/namespaces/kube-system/configmaps?labelSelector=trierarch.io%2Fuser";
 /// The label on a user's records and role bindings. Its value is the user's [`id`].
-pub const LABEL: &str = "trierarch.io/user";
+pub const LABEL: &str = crate::annotations::USER_LABEL;
 /// The start of the name of every revocation.
 pub const REVOCATION_PREFIX: &str = "revoked-user-";
 /// The user name in the administrator's kubeconfig.

@@ -25,7 +25,7 @@ pub const BUILT_IN: &str = "local.trierarch.io";
 pub const DATA_REMOVED: &str = "DataRemoved";
 /// The annotation that records whether a built-in volume's directory has been created. Volumes of older releases lack
 /// it.
-pub const DIRECTORY_STATE: &str = "local.trierarch.io/directory";
+pub const DIRECTORY_STATE: &str = crate::annotations::DIRECTORY;
 /// The provisioner's value of [`DIRECTORY_STATE`]: the agent may create an empty directory.
 pub const DIRECTORY_PENDING: &str = "Pending";
 /// The agent's value of [`DIRECTORY_STATE`]: from now on a missing directory is an error.

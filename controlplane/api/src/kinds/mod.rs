@@ -15,6 +15,7 @@ mod field;
 pub mod flow_control;
 pub mod gated;
 pub(crate) mod networking;
+pub(crate) mod own_annotations;
 pub mod pod;
 mod pod_template;
 mod policies;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use serde_json::Value;
-use trierarch_api::admission::{claims, ignored_fields};
+use trierarch_api::admission::{annotations, claims, ignored_fields};
 use trierarch_api::custom::DEFINITIONS;
 use trierarch_api::node_network::baseline_for_append;
 use trierarch_api::{ApiError, Kind, Object, Subresource, decode};
@@ -90,6 +90,9 @@ impl<'a> Attempt<'a> {
         }
         if !server.is_bare() {
             for warning in claims::warnings(snapshot, kind, &object) {
+                ctx.warn(warning);
+            }
+            for warning in annotations::warnings(kind, &object, &Value::Null) {
                 ctx.warn(warning);
             }
             super::plugins::traffic::warn(server, ctx, kind, &object);
@@ -199,6 +202,9 @@ impl<'a> Attempt<'a> {
         }
         if sub.is_none() && !server.is_bare() {
             for warning in claims::warnings(snapshot, kind, &new) {
+                ctx.warn(warning);
+            }
+            for warning in annotations::warnings(kind, &new, &old_value) {
                 ctx.warn(warning);
             }
             super::plugins::traffic::warn(server, ctx, kind, &new);

@@ -32,7 +32,7 @@ const ERROR_BODY_BYTES_MAX: usize = 4096;
 
 /// Internal: the label of a node that has no agent, and whose pods are simulated.
 #[doc(hidden)]
-pub const SIMULATED_LABEL: &str = "trierarch.io/simulated";
+pub const SIMULATED_LABEL: &str = trierarch_api::annotations::SIMULATED_LABEL;
 
 /// A connection to an agent.
 pub type AgentStream = TlsStream<TcpStream>;

@@ -10,7 +10,7 @@ use crate::action::Action;
 
 /// The label that is written together with the zero, as `REPLICAS.GENERATION`. It is not an annotation, because
 /// `rollout undo` replaces those.
-const SAVED: &str = "trierarch.io/idle-replicas";
+const SAVED: &str = trierarch_api::annotations::IDLE_REPLICAS_LABEL;
 
 /// The count to restore.
 pub(super) struct Saved {

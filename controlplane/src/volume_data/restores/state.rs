@@ -14,7 +14,7 @@ use trierarch_api::{Object, Snapshot};
 
 /// The annotation of a volume with the ID of the last overwrite that was started. It is written together with the
 /// transfer and outlives it, so no overwrite starts twice.
-pub(super) const STARTED: &str = "backup.trierarch.io/started-overwrite";
+pub(super) const STARTED: &str = trierarch_api::annotations::STARTED_OVERWRITE;
 pub(super) const OTHER_CLAIM_FAILED: &str = "another claim of the same pod could not be overwritten";
 
 pub(super) enum State {

@@ -12,7 +12,7 @@ use crate::pod::origin::MIRROR;
 use crate::pod::sources::references;
 
 /// The annotation with a hash of the pod as it was written. Comments, formatting and new defaults do not change it.
-pub(super) const DIGEST: &str = "trierarch.io/manifest-digest";
+pub(super) const DIGEST: &str = trierarch_api::annotations::MANIFEST_DIGEST;
 
 #[derive(Default)]
 pub(super) struct Manifest {

@@ -10,7 +10,7 @@ use super::manifest::{DIGEST, Manifest};
 use crate::pod::origin::{HASH, annotation, is_mirror};
 
 /// The annotation with the path of a static pod's file.
-const FILE: &str = "trierarch.io/manifest";
+const FILE: &str = trierarch_api::annotations::MANIFEST;
 
 /// The result of reading each file, by path.
 pub(super) type Files = BTreeMap<String, anyhow::Result<Manifest>>;

@@ -57,9 +57,9 @@ pub const S3_KEYS: [&str; 4] = [
 ];
 
 /// The annotation of a PersistentVolume whose value is a [`LastBackup`] as JSON.
-pub const LAST_BACKUP: &str = "backup.trierarch.io/last-backup";
+pub const LAST_BACKUP: &str = crate::annotations::LAST_BACKUP;
 /// The label or annotation that leaves an object out of backups if it is `true`.
-pub const EXCLUDE: &str = "backup.trierarch.io/exclude";
+pub const EXCLUDE: &str = crate::annotations::BACKUP_EXCLUDE;
 
 /// Internal: the fields of a BackupSchedule's spec that say how many backups are kept.
 #[doc(hidden)]

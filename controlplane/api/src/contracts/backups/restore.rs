@@ -13,7 +13,7 @@ use crate::contracts::transfer::Source;
 use crate::values::json::str_field;
 
 /// The annotation of a PersistentVolume with the name of the Restore for which it was provisioned.
-pub const PROVISIONED_FOR: &str = "backup.trierarch.io/restore";
+pub const PROVISIONED_FOR: &str = crate::annotations::PROVISIONED_FOR_RESTORE;
 
 /// A restore of one backup into one namespace.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -14,13 +14,13 @@ pub use permit::{Peer, Permit};
 pub use watchdog::{Observed, Step, Watchdog};
 
 /// The pod annotation that opts in, with the value [`AUTOMATIC`].
-pub const ANNOTATION: &str = "trierarch.io/failover";
+pub const ANNOTATION: &str = crate::annotations::FAILOVER;
 pub const AUTOMATIC: &str = "automatic";
 /// The pod condition by which the agent reports whether its watchdog guards the pod.
-pub const CONDITION: &str = "trierarch.io/FailoverArmed";
+pub const CONDITION: &str = crate::annotations::FAILOVER_ARMED_CONDITION;
 /// The annotation of a node's Lease that lists, separated by commas, the peers that the node queries when it loses
 /// contact with the masters.
-pub const PEERS: &str = "trierarch.io/failover-peers";
+pub const PEERS: &str = crate::annotations::FAILOVER_PEERS;
 /// The maximum number of peers in [`PEERS`], which limits a node's requests in a large cluster.
 pub const PEERS_MAX: usize = 6;
 

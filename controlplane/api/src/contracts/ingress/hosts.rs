@@ -14,9 +14,9 @@ use crate::model::snapshot::Snapshot;
 use crate::values::json::{at, count, has, items, or, str_field, texts};
 
 /// The annotation of an Ingress that lists the other namespaces that may use its hosts, or is `*` for all namespaces.
-pub const SHARE_ANNOTATION: &str = "trierarch.io/share-hosts-with";
+pub const SHARE_ANNOTATION: &str = crate::annotations::SHARE_HOSTS_WITH;
 /// The annotation of a Namespace that lists the hosts that an administrator has assigned to it.
-pub const ASSIGN_ANNOTATION: &str = "trierarch.io/hosts";
+pub const ASSIGN_ANNOTATION: &str = crate::annotations::HOSTS;
 /// The name of the claim on requests for hosts that no rule names.
 pub const ANY_HOST: &str = "*";
 /// The maximum number of refused hosts that are reported for one Ingress.

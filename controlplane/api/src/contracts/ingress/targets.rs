@@ -4,7 +4,7 @@
 /// The longest chain of ExternalName Services that is followed.
 pub const ALIASES_MAX: usize = 4;
 /// The annotation of a Service that lists the other namespaces whose Ingresses may publish it, or is `*` for all.
-pub const SERVICE_SHARE_ANNOTATION: &str = "trierarch.io/share-with";
+pub const SERVICE_SHARE_ANNOTATION: &str = crate::annotations::SHARE_WITH;
 /// Why an `auth-url` with a host name has no server.
 pub const AUTH_SERVER_MISSING: &str = "its Service or port does not exist, or is not written as SERVICE.NAMESPACE.svc";
 /// Why an `auth-url` with `$host` has no server.

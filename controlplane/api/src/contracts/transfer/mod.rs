@@ -10,9 +10,9 @@ use super::volumes::{DIRECTORY_STATE, built_in_node};
 use crate::values::json::at;
 
 /// The annotation whose value is a [`Transfer`] as JSON. The leader removes it when the transfer has succeeded.
-pub const ANNOTATION: &str = "local.trierarch.io/transfer";
+pub const ANNOTATION: &str = crate::annotations::TRANSFER;
 /// The annotation with the ID of the last transfer that has succeeded.
-pub const COMPLETED: &str = "local.trierarch.io/completed-transfer";
+pub const COMPLETED: &str = crate::annotations::COMPLETED_TRANSFER;
 /// The value of [`DIRECTORY_STATE`] while a new volume waits for data from a backup.
 pub const DIRECTORY_RESTORING: &str = "Restoring";
 /// The reason of the event that lists what a move has not copied. Its message contains the transfer's ID.

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use serde_json::{Value, json};
 
-use crate::contracts::address_range::{self, AddressRange};
 use crate::contracts::exposure::{EXTERNAL_RULES_MAX, SOURCE_RANGES_ANNOTATION, source_ranges};
 use crate::kinds::networking::addresses::{
     cidr_warnings, ip_warning, peer_cidr_errors, reject_special_address, validate_balancer_hostname,
 };
 use crate::kinds::networking::{check_if_not_empty, check_if_present};
+use crate::kinds::own_annotations;
 use crate::kinds::service::{TOPOLOGY_HINTS, TOPOLOGY_MODE};
 use crate::kinds::{container_validate, scheduling_validate, service, service_families};
 use crate::values::json::{count, has, items, number, str_field, texts};
@@ -264,14 +264,8 @@ fn validate_traffic_policies(spec: &Value, path: &Path, problems: &mut Problems)
 /// Validates the annotation with source ranges, and the number of rules that the Service needs on each node. Earlier
 /// releases checked neither, so an update may keep what `old` has.
 pub(crate) fn validate_exposure(new: &Value, old: &Value, problems: &mut Problems) {
-    if let Err(why) = AddressRange::read(new) {
-        problems.forbidden(
-            &Path::new("metadata")
-                .child("annotations")
-                .key(address_range::ANNOTATION),
-            why,
-        );
-    }
+    own_annotations::validate("Service", new, old, problems);
+
     let [annotation, old_annotation] = [new, old].map(|of| &of["metadata"]["annotations"][SOURCE_RANGES_ANNOTATION]);
     let [ranges, old_ranges] = [(new, annotation), (old, old_annotation)].map(|(service, annotation)| {
         let field = texts(&service["spec"], "loadBalancerSourceRanges");

@@ -7,7 +7,7 @@ use serde_json::Value;
 use super::source::require;
 use crate::contracts::{kept, volumes};
 use crate::kinds::field::Field;
-use crate::kinds::node_labels;
+use crate::kinds::{node_labels, own_annotations};
 use crate::values::json::{count, has, set};
 use crate::values::names;
 use crate::values::problem::{Path, Problems};
@@ -25,17 +25,11 @@ pub(super) fn default(class: &mut Value) {
 
 /// Checks how long a class of the built-in provisioner keeps the data of deleted claims.
 fn check_keep_time(class: &Value, problems: &mut Problems) {
-    for (map, path, key) in [
-        (&class["parameters"], Path::new("parameters"), kept::TIME_PARAMETER),
-        (
-            &class["metadata"]["annotations"],
-            Path::new("metadata").child("annotations"),
-            kept::TIME_ANNOTATION,
-        ),
-    ] {
-        if let Some(text) = map[key].as_str().filter(|text| kept::parse_time(text).is_none()) {
-            problems.invalid(&path.key(key), text, "must be a duration such as 0, 90m or 7d");
-        }
+    if let Some(text) = class["parameters"][kept::TIME_PARAMETER].as_str()
+        && kept::parse_time(text).is_none()
+    {
+        let path = Path::new("parameters").key(kept::TIME_PARAMETER);
+        problems.invalid(&path, text, format!("must be {}", kept::TIME_FORM));
     }
 }
 
@@ -105,6 +99,7 @@ pub(super) fn check_map_size(holder: Field<'_, '_>, name: &str, problems: &mut P
 }
 
 pub(super) fn validate_update(new: &Value, old: &Value, problems: &mut Problems) {
+    own_annotations::validate("StorageClass", new, old, problems);
     let immutable = ["parameters", "provisioner", "reclaimPolicy", "volumeBindingMode"];
     Field::root(new).check_unchanged(old, &immutable, problems);
 }
@@ -149,9 +144,11 @@ mod tests {
         for (time, is_valid) in [("0", true), ("7d", true), ("-1h", false), ("a day", false)] {
             let parameter = json!({"parameters": {kept::TIME_PARAMETER: time}});
             let annotation = json!({"metadata": {"annotations": {kept::TIME_ANNOTATION: time}}});
-            for class in [parameter, annotation] {
+            for mut class in [parameter, annotation] {
+                class["provisioner"] = json!(volumes::BUILT_IN);
                 let mut problems = Problems::default();
                 check_keep_time(&class, &mut problems);
+                own_annotations::validate("StorageClass", &class, &Value::Null, &mut problems);
                 assert_eq!(problems.is_empty(), is_valid, "{class}");
             }
         }

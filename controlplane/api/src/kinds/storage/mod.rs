@@ -7,12 +7,12 @@ pub(super) mod source;
 #[cfg(test)]
 mod tests;
 mod volume;
-mod volume_annotations;
 
 use serde_json::{Value, json};
 
 use super::row::{CREATED_COLUMN, STATUS, cells, cluster, join_or, mark_default_class, namespaced};
 use crate::constraints::Checker;
+use crate::kinds::own_annotations;
 use crate::model::kind::Kind;
 use crate::model::rules::{AGE_COLUMN, Column, NAME_COLUMN, Rules};
 use crate::values::age::age;
@@ -72,7 +72,7 @@ const VOLUME: Rules = Rules {
     default: |volume| super::resource_names::round_up(volume, "spec", &["capacity"]),
     prepare_status: volume::prepare_status,
     validate: volume::validate,
-    validate_create: volume_annotations::validate_create,
+    validate_create: |volume, problems| own_annotations::validate("PersistentVolume", volume, &Value::Null, problems),
     validate_update: volume::validate_update,
     warnings: volume::warnings,
     warns_on_every_update: true,
@@ -166,6 +166,7 @@ const CLAIM: Rules = Rules {
 const CLASS: Rules = Rules {
     default: class::default,
     validate: class::validate,
+    validate_create: |class, problems| own_annotations::validate("StorageClass", class, &Value::Null, problems),
     validate_update: class::validate_update,
     warnings: class::warnings,
     warns_on_every_update: true,

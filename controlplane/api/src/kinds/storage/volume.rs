@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::source::{self, Holder};
 use crate::codec::decode::time_text;
 use crate::kinds::field::Field;
-use crate::kinds::{node_labels, scheduling_validate};
+use crate::kinds::{node_labels, own_annotations, scheduling_validate};
 use crate::model::rules::{RequestFacts, copy_field, keep_all_but_status};
 use crate::values::json::{at, count, ensure_object, has, items, items_mut, set, str_field, texts, unset};
 use crate::values::names;
@@ -188,7 +188,7 @@ pub(super) fn check_optional_name(name: Field<'_, '_>, problems: &mut Problems) 
 }
 
 pub(super) fn validate_update(new: &Value, old: &Value, problems: &mut Problems) {
-    super::volume_annotations::validate_update(new, old, problems);
+    own_annotations::validate("PersistentVolume", new, old, problems);
     let switched = crate::transfer::check_update(new, old).unwrap_or_else(|why| {
         problems.forbidden(
             &Path::new("metadata.annotations").child(crate::transfer::ANNOTATION),

@@ -5,7 +5,7 @@ use serde_json::Value;
 
 use crate::kinds::field::Field;
 use crate::kinds::pod::annotations;
-use crate::kinds::{pod_spec, pod_validate, scheduling_validate};
+use crate::kinds::{own_annotations, pod_spec, pod_validate, scheduling_validate};
 use crate::model::rules::{
     AGE_COLUMN, Column, NAME_COLUMN, Rules, count_generation, first_generation, keep_all_but_status,
 };
@@ -84,6 +84,11 @@ pub const REPLICATION_CONTROLLER: Rules = Rules {
 pub const DEPLOYMENT: Rules = Rules {
     default: default_deployment,
     validate: validate_deployment,
+    validate_create: |object, problems| own_annotations::validate("Deployment", object, &Value::Null, problems),
+    validate_update: |new, old, problems| {
+        own_annotations::validate("Deployment", new, old, problems);
+        validate_selector_unchanged(new, old, problems);
+    },
     prepare_update: |new, old, facts| {
         crate::model::rules::keep_status(new, old, facts);
         // The controller copies the annotations to the ReplicaSet, so they count as part of the desired state.
@@ -356,7 +361,6 @@ fn validate_controller(object: &Value, problems: &mut Problems) {
 }
 
 fn validate_deployment(object: &Value, problems: &mut Problems) {
-    crate::contracts::scale_to_zero::validate(object, problems);
     let (spec, path) = (&object["spec"], Path::new("spec"));
     validate_not_negative(spec, &path, "replicas", problems);
     validate_selector(spec, &path, problems);

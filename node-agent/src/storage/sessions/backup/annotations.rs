@@ -7,7 +7,7 @@ use anyhow::{Context as _, bail};
 use k8s_openapi::api::core::v1::Pod;
 use serde::{Deserialize, Serialize};
 
-pub(super) const FREEZE_TIMEOUT: &str = "backup.trierarch.io/freeze-timeout";
+pub(super) const FREEZE_TIMEOUT: &str = trierarch_api::annotations::FREEZE_TIMEOUT;
 const FREEZE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(5);
 pub(super) const FREEZE_TIMEOUT_MAX: Duration = Duration::from_secs(60);
 const HOOK_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
