@@ -1,12 +1,14 @@
 //! Structural checks that clippy cannot make: file layout, allowed dependencies, the keys with which code reads JSON,
 //! the links between documents, and that docs/ARCHITECTURE.md lists every crate.
 
+mod annotations;
 mod dependencies;
 mod import_cycles;
 mod json_keys;
 mod launcher;
 mod links;
 mod regressions;
+mod repeats;
 
 use std::path::{Path, PathBuf};
 
@@ -214,13 +216,14 @@ const IMPORTERS: &[(&str, &str, &[&str])] = &[
     (
         "node-agent/src",
         "kubelet",
-        &["lib", "deprecated", "run", "fence", "shutdown"],
+        &["lib", "deprecated", "run", "tree", "fence", "shutdown"],
     ),
     ("node-agent/src", "run", &["lib", "deprecated"]),
+    ("node-agent/src", "tree", &["run"]),
     (
         "node-agent/src",
         "shutdown",
-        &["lib", "deprecated", "run", "kubelet", "network"],
+        &["lib", "deprecated", "run", "tree", "kubelet", "network"],
     ),
     ("node-agent/ingress/src", "listen", &["lib", "control"]),
     ("cli/src", "commands", &["main"]),
@@ -400,6 +403,7 @@ fn crates_depend_only_on_allowed_workspace_crates() {
                 "trierarch-controllers",
                 "trierarch-metrics",
                 "trierarch-primitives",
+                "trierarch-supervision",
             ],
         ),
         (
@@ -409,9 +413,14 @@ fn crates_depend_only_on_allowed_workspace_crates() {
                 "trierarch-gateway",
                 "trierarch-metrics",
                 "trierarch-primitives",
+                "trierarch-supervision",
             ],
         ),
         ("controlplane/metrics/Cargo.toml", &[]),
+        (
+            "controlplane/supervision/Cargo.toml",
+            &["trierarch-metrics", "trierarch-primitives"],
+        ),
         (
             "controlplane/apiserver/Cargo.toml",
             &[
@@ -422,6 +431,7 @@ fn crates_depend_only_on_allowed_workspace_crates() {
                 "trierarch-raft",
                 "trierarch-tls",
                 "trierarch-transport",
+                "trierarch-supervision",
             ],
         ),
     ] {

@@ -1,6 +1,7 @@
 //! The faults and operations that a schedule can contain. Each is one [`Action`] and an entry in one of two tables.
 
 mod backups;
+mod components;
 mod credentials;
 mod damage;
 mod disk;
@@ -25,6 +26,7 @@ pub(crate) const FAULTS: &[&Action] = &[
     &process::PAUSE,
     &process::POWER_CUT,
     &process::CLOCK_JUMP,
+    &components::CRASH_COMPONENTS,
     &network::PARTITION,
     &network::LOSS,
     &network::FIREWALL,

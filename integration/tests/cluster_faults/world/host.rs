@@ -317,7 +317,7 @@ impl Host {
 
     fn write_command(&self, settings: &Settings) -> Result<()> {
         let role = if self.machine.is_master() {
-            format!("server --config /dev/null --images-dir {MASTER_IMAGES_DIR}")
+            format!("server --config /dev/null --experiments --images-dir {MASTER_IMAGES_DIR}")
         } else {
             let registries = self.directory.join(REGISTRIES_FILE);
             format!(
