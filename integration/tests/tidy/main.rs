@@ -307,6 +307,19 @@ fn the_integration_readme_lists_every_entry_and_no_link_dangles() {
 }
 
 #[test]
+fn the_architecture_doc_draws_every_component() {
+    let map = text(&root().join("docs/ARCHITECTURE.md"));
+    let drawings = map.lines().filter(|line| line.contains("─ "));
+    let drawn = Vec::from_iter(drawings.flat_map(|line| line.split([' ', ',', '*'])));
+
+    for tree in ["controlplane/src/tree.rs", "node-agent/src/tree.rs"] {
+        for name in product_code(&root().join(tree)).split('"').skip(1).step_by(2) {
+            assert!(drawn.contains(&name), "docs/ARCHITECTURE.md does not draw {name}");
+        }
+    }
+}
+
+#[test]
 fn the_architecture_doc_lists_every_crate() {
     let map = text(&root().join("docs/ARCHITECTURE.md"));
     let manifest = text(&root().join("Cargo.toml"));
@@ -326,115 +339,118 @@ fn the_architecture_doc_lists_every_crate() {
     }
 }
 
+/// The workspace crates on which each of these manifests may depend.
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
+    ("controlplane/tls/Cargo.toml", &[]),
+    ("controlplane/primitives/Cargo.toml", &[]),
+    ("controlplane/routing/Cargo.toml", &[]),
+    ("controlplane/transport/Cargo.toml", &[]),
+    (
+        "controlplane/api/Cargo.toml",
+        &["trierarch-primitives", "trierarch-routing", "trierarch-tls"],
+    ),
+    ("raft/Cargo.toml", &[]),
+    ("cli/console/Cargo.toml", &["trierarch-api", "trierarch-primitives"]),
+    (
+        "cli/history/Cargo.toml",
+        &["trierarch-api", "trierarch-client", "trierarch-console"],
+    ),
+    (
+        "cli/session/Cargo.toml",
+        &[
+            "trierarch-api",
+            "trierarch-client",
+            "trierarch-console",
+            "trierarch-history",
+            "trierarch-primitives",
+            "trierarch-transport",
+        ],
+    ),
+    (
+        "cli/data-commands/Cargo.toml",
+        &[
+            "trierarch-api",
+            "trierarch-client",
+            "trierarch-console",
+            "trierarch-history",
+            "trierarch-session",
+        ],
+    ),
+    (
+        "cli/kubectl/Cargo.toml",
+        &[
+            "trierarch-api",
+            "trierarch-client",
+            "trierarch-console",
+            "trierarch-data-commands",
+            "trierarch-history",
+            "trierarch-primitives",
+            "trierarch-session",
+        ],
+    ),
+    ("node-agent/runtime/Cargo.toml", &["trierarch-primitives"]),
+    ("node-agent/network/Cargo.toml", &["trierarch-primitives"]),
+    (
+        "node-agent/images/Cargo.toml",
+        &[
+            "trierarch-primitives",
+            "trierarch-runtime",
+            "trierarch-tls",
+            "trierarch-transport",
+        ],
+    ),
+    (
+        "controlplane/client/Cargo.toml",
+        &[
+            "trierarch-api",
+            "trierarch-primitives",
+            "trierarch-tls",
+            "trierarch-transport",
+        ],
+    ),
+    (
+        "controlplane/scheduler/Cargo.toml",
+        &[
+            "trierarch-api",
+            "trierarch-controllers",
+            "trierarch-metrics",
+            "trierarch-primitives",
+            "trierarch-supervision",
+        ],
+    ),
+    (
+        "controlplane/controllers/Cargo.toml",
+        &[
+            "trierarch-api",
+            "trierarch-gateway",
+            "trierarch-metrics",
+            "trierarch-primitives",
+            "trierarch-supervision",
+        ],
+    ),
+    ("controlplane/metrics/Cargo.toml", &[]),
+    (
+        "controlplane/supervision/Cargo.toml",
+        &["trierarch-metrics", "trierarch-primitives"],
+    ),
+    (
+        "controlplane/apiserver/Cargo.toml",
+        &[
+            "trierarch-api",
+            "trierarch-gateway",
+            "trierarch-metrics",
+            "trierarch-primitives",
+            "trierarch-raft",
+            "trierarch-tls",
+            "trierarch-transport",
+            "trierarch-supervision",
+        ],
+    ),
+];
+
 #[test]
 fn crates_depend_only_on_allowed_workspace_crates() {
-    for (manifest, allowed) in [
-        ("controlplane/tls/Cargo.toml", &[][..]),
-        ("controlplane/primitives/Cargo.toml", &[]),
-        ("controlplane/routing/Cargo.toml", &[]),
-        ("controlplane/transport/Cargo.toml", &[]),
-        (
-            "controlplane/api/Cargo.toml",
-            &["trierarch-primitives", "trierarch-routing", "trierarch-tls"],
-        ),
-        ("raft/Cargo.toml", &[]),
-        ("cli/console/Cargo.toml", &["trierarch-api", "trierarch-primitives"]),
-        (
-            "cli/history/Cargo.toml",
-            &["trierarch-api", "trierarch-client", "trierarch-console"],
-        ),
-        (
-            "cli/session/Cargo.toml",
-            &[
-                "trierarch-api",
-                "trierarch-client",
-                "trierarch-console",
-                "trierarch-history",
-                "trierarch-primitives",
-                "trierarch-transport",
-            ],
-        ),
-        (
-            "cli/data-commands/Cargo.toml",
-            &[
-                "trierarch-api",
-                "trierarch-client",
-                "trierarch-console",
-                "trierarch-history",
-                "trierarch-session",
-            ],
-        ),
-        (
-            "cli/kubectl/Cargo.toml",
-            &[
-                "trierarch-api",
-                "trierarch-client",
-                "trierarch-console",
-                "trierarch-data-commands",
-                "trierarch-history",
-                "trierarch-primitives",
-                "trierarch-session",
-            ],
-        ),
-        ("node-agent/runtime/Cargo.toml", &["trierarch-primitives"]),
-        ("node-agent/network/Cargo.toml", &["trierarch-primitives"]),
-        (
-            "node-agent/images/Cargo.toml",
-            &[
-                "trierarch-primitives",
-                "trierarch-runtime",
-                "trierarch-tls",
-                "trierarch-transport",
-            ],
-        ),
-        (
-            "controlplane/client/Cargo.toml",
-            &[
-                "trierarch-api",
-                "trierarch-primitives",
-                "trierarch-tls",
-                "trierarch-transport",
-            ],
-        ),
-        (
-            "controlplane/scheduler/Cargo.toml",
-            &[
-                "trierarch-api",
-                "trierarch-controllers",
-                "trierarch-metrics",
-                "trierarch-primitives",
-                "trierarch-supervision",
-            ],
-        ),
-        (
-            "controlplane/controllers/Cargo.toml",
-            &[
-                "trierarch-api",
-                "trierarch-gateway",
-                "trierarch-metrics",
-                "trierarch-primitives",
-                "trierarch-supervision",
-            ],
-        ),
-        ("controlplane/metrics/Cargo.toml", &[]),
-        (
-            "controlplane/supervision/Cargo.toml",
-            &["trierarch-metrics", "trierarch-primitives"],
-        ),
-        (
-            "controlplane/apiserver/Cargo.toml",
-            &[
-                "trierarch-api",
-                "trierarch-gateway",
-                "trierarch-metrics",
-                "trierarch-primitives",
-                "trierarch-raft",
-                "trierarch-tls",
-                "trierarch-transport",
-                "trierarch-supervision",
-            ],
-        ),
-    ] {
+    for (manifest, allowed) in ALLOWED_DEPENDENCIES {
         let content = text(&root().join(manifest));
         let dependencies = content
             .split("[dependencies]")
