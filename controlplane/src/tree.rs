@@ -4,9 +4,6 @@
 use std::sync::Arc;
 
 use trierarch_api::address_range::AddressRange;
-use trierarch_apiserver::components::{
-    AuditDelivery, AuthReloader, FairnessConfig, Housekeeping, HttpServer, KeyFetcher, StalenessMonitor,
-};
 use trierarch_apiserver::server::Prepared;
 use trierarch_supervision::{Child, OnFailure};
 
@@ -42,19 +39,14 @@ pub(crate) struct Inputs {
 pub(crate) fn master(inputs: Inputs) -> Vec<Child> {
     let api = Arc::clone(inputs.server.api());
     let store = api.store();
-    vec![
+    let mut children = vec![
         // The service manager restarts the master from its on-disk state.
         Child::new::<StoreMonitor>("store", store.clone()).on_failure(OnFailure::EndProcess),
         leadership(inputs.leadership),
-        Child::new::<AuditDelivery>("audit", Arc::clone(&api)),
-        Child::new::<Housekeeping>("api-housekeeping", Arc::clone(&api)),
-        Child::new::<StalenessMonitor>("staleness-monitor", Arc::clone(&api)).needed_for_serving(),
-        Child::new::<FairnessConfig>("fairness-config", Arc::clone(&api)),
-        Child::new::<AuthReloader>("auth-config", Arc::clone(&api)),
-        Child::new::<KeyFetcher>("oidc-keys", api.identity_providers()),
-        Child::new::<HttpServer>("api-server", inputs.server)
-            .on_failure(OnFailure::EndProcess)
-            .needed_for_serving(),
+    ];
+    // These end with `api-server`, which is vital.
+    children.extend(trierarch_apiserver::components::children(&inputs.server));
+    children.extend([
         // A stopping master hands over its leadership, and then withdraws the address while the API server stops.
         Child::new::<Candidacy>("api-address", (inputs.api_address, Arc::clone(&api))),
         Child::new::<Handover>("leadership-handover", store.clone()),
@@ -64,7 +56,8 @@ pub(crate) fn master(inputs: Inputs) -> Vec<Child> {
         Child::new::<rotation::Follower>("credential-rotation", inputs.credentials),
         Child::new::<RangeWriter>("address-range", (Arc::clone(&api), inputs.load_balancer_range)),
         Child::new::<StoreBackups>("store-backups", inputs.backups),
-    ]
+    ]);
+    children
 }
 
 pub(crate) fn leadership(setup: Setup) -> Child {

@@ -4,20 +4,20 @@ use std::sync::Arc;
 
 use trierarch_supervision::{Child, OnFailure};
 
-pub use crate::audit::delivery::AuditDelivery;
-pub use crate::authenticate::oidc::fetcher::KeyFetcher;
-pub use crate::external::reloader::AuthReloader;
-pub use crate::limits::fairness::follower::FairnessConfig;
-pub use crate::server::housekeeping::Housekeeping;
-pub use crate::server::http::HttpServer;
+use crate::audit::delivery::AuditDelivery;
+use crate::authenticate::oidc::fetcher::KeyFetcher;
+use crate::external::reloader::AuthReloader;
+use crate::limits::fairness::follower::FairnessConfig;
+use crate::server::housekeeping::Housekeeping;
+use crate::server::http::HttpServer;
 use crate::server::prepared::Prepared;
-pub use crate::staleness::monitor::StalenessMonitor;
+use crate::staleness::monitor::StalenessMonitor;
 
-/// Declares the tree of a server that runs outside a master.
+/// Declares the server's components. They belong at the root of a tree, because `api-server` can start only once.
 ///
 /// A component that reads stored objects or an identity provider is not declared as needed for serving, because the
 /// same input would make it fail on all masters.
-pub(crate) fn standalone(server: &Prepared) -> Vec<Child> {
+pub fn children(server: &Prepared) -> Vec<Child> {
     let api = server.api();
     vec![
         Child::new::<AuditDelivery>("audit", Arc::clone(api)),

@@ -3,8 +3,6 @@
 //! It is separate from the component that runs the leader's components, because that one stops only after them, and the
 //! transfer must not wait for a busy controller.
 
-use std::convert::Infallible;
-
 use trierarch_raft::Store;
 use trierarch_supervision::{Component, Context, StartError};
 

@@ -182,7 +182,7 @@ mod tests {
         assert_eq!(patch(&pod), None);
 
         pod["status"]["conditions"] = json!([{"type": "Ready", "status": "False"}]);
-        assert!(is_true(&json!({"status": patch(&pod)}), "Ready"));
+        assert!(json!({"status": patch(&pod)}).is_ready());
 
         pod["status"]["phase"] = json!("Succeeded");
         assert_eq!(patch(&pod), None);

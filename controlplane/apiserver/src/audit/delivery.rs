@@ -8,9 +8,9 @@ use trierarch_supervision::{Component, Context, StartError};
 use super::Audit;
 use crate::apiserver::ApiServer;
 
-/// Internal: fails when a backend's thread does, and delivers the last events when it stops. Events come from requests,
+/// Fails when a backend's thread does, and delivers the last events when it stops. Events come from requests,
 /// so they pass through the backends' queues and not through a mailbox, and a restart loses none.
-pub struct AuditDelivery {
+pub(crate) struct AuditDelivery {
     audit: Option<Arc<Audit>>,
 }
 

@@ -7,7 +7,7 @@ pub(crate) mod configuration;
 mod es256;
 pub(crate) mod external;
 pub mod identity;
-mod oidc;
+pub(crate) mod oidc;
 pub(crate) mod revocation;
 pub mod token;
 pub(crate) mod webhook;

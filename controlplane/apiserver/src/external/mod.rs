@@ -174,9 +174,8 @@ impl ExternalAuth {
 }
 
 impl ApiServer {
-    /// Internal: returns the input of the component that fetches the identity providers' keys.
-    #[doc(hidden)]
-    pub fn identity_providers(&self) -> Providers {
+    /// Returns the input of the component that fetches the identity providers' keys.
+    pub(crate) fn identity_providers(&self) -> Providers {
         Providers(match &self.settings.external {
             Some(external) => external.key_sets.subscribe(),
             None => watch::channel(Vec::new()).1,

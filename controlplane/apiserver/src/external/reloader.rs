@@ -12,12 +12,12 @@ use crate::apiserver::ApiServer;
 /// The interval between two checks of the configuration files for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Internal: applies changes to the configuration files. It idles if there are none.
-pub struct AuthReloader {
+/// Applies changes to the configuration files. It idles if there are none.
+pub(crate) struct AuthReloader {
     external: Option<Arc<ExternalAuth>>,
 }
 
-pub enum Message {
+pub(crate) enum Message {
     /// The files must be checked for changes.
     Due,
     /// The check has ended, with the errors of the changed files that are unusable.

@@ -89,13 +89,7 @@ impl<'a> Attempt<'a> {
             ctx.warn(warning);
         }
         if !server.is_bare() {
-            for warning in claims::warnings(snapshot, kind, &object) {
-                ctx.warn(warning);
-            }
-            for warning in annotations::warnings(kind, &object, &Value::Null) {
-                ctx.warn(warning);
-            }
-            super::plugins::traffic::warn(server, ctx, kind, &object);
+            self.warn_about_extensions(&object, &Value::Null);
         }
         server
             .with_external(|| admit::validate_create(server, snapshot, ctx, kind, &object))
@@ -201,13 +195,7 @@ impl<'a> Attempt<'a> {
             }
         }
         if sub.is_none() && !server.is_bare() {
-            for warning in claims::warnings(snapshot, kind, &new) {
-                ctx.warn(warning);
-            }
-            for warning in annotations::warnings(kind, &new, &old_value) {
-                ctx.warn(warning);
-            }
-            super::plugins::traffic::warn(server, ctx, kind, &new);
+            self.warn_about_extensions(&new, &old_value);
         }
         server
             .with_external(|| admit::validate_update(server, snapshot, ctx, kind, sub, &new, &old_value))
@@ -245,6 +233,17 @@ impl<'a> Attempt<'a> {
             stored.cache_value(new);
         }
         Ok(outcome)
+    }
+
+    /// Adds the warnings that concern Trierarch's own features. `old` is null for a new object.
+    fn warn_about_extensions(&self, new: &Value, old: &Value) {
+        for warning in claims::warnings(&self.write_snapshot.snapshot, self.kind, new) {
+            self.ctx.warn(warning);
+        }
+        for warning in annotations::warnings(self.kind, new, old) {
+            self.ctx.warn(warning);
+        }
+        super::plugins::traffic::warn(self.server, self.ctx, self.kind, new);
     }
 
     async fn validate(&self, new: &Value, old: Option<&Arc<Value>>, sub: Option<Subresource>) -> Result<(), ApiError> {

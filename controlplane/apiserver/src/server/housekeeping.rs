@@ -21,14 +21,14 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Cached parsed JSON is evicted after it has been unused for one to two of these intervals.
 const CACHE_SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 
-/// Internal: periodically aborts stalled responses, closes the connections of revoked users and evicts unused caches.
-pub struct Housekeeping {
+/// Periodically aborts stalled responses, closes the connections of revoked users and evicts unused caches.
+pub(crate) struct Housekeeping {
     api: Arc<ApiServer>,
     timer: Rc<Timer>,
     last_sweep: Instant,
 }
 
-pub enum Message {
+pub(crate) enum Message {
     /// The interval since the last pass is over.
     Due,
 }

@@ -8,13 +8,13 @@ use trierarch_supervision::{Component, Context, StartError};
 use super::prepared::Prepared;
 use crate::apiserver::ApiServer;
 
-/// Internal: owns the accept loop and the workers. It cannot restart, so it must be declared as vital.
-pub struct HttpServer {
+/// Owns the accept loop and the workers. It cannot restart, so it must be declared as vital.
+pub(crate) struct HttpServer {
     api: Arc<ApiServer>,
     actix: ServerHandle,
 }
 
-pub enum Message {
+pub(crate) enum Message {
     /// The accept loop has ended for this reason, although it was not asked to stop.
     Ended(String),
 }

@@ -39,7 +39,7 @@ impl ServerHandle {
         let addresses = server.addresses.clone();
         let tree = api
             .components
-            .start_thread("api", move || components::standalone(&server));
+            .start_thread("api", move || components::children(&server));
         Self {
             api,
             addresses,

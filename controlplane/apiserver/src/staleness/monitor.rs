@@ -13,8 +13,8 @@ use crate::clock;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Internal: keeps the server's staleness up to date.
-pub struct StalenessMonitor {
+/// Keeps the server's staleness up to date.
+pub(crate) struct StalenessMonitor {
     server: Arc<ApiServer>,
     timer: Rc<Timer>,
     probes: Probes,
@@ -23,7 +23,7 @@ pub struct StalenessMonitor {
     pause_between_groups: Duration,
 }
 
-pub enum Message {
+pub(crate) enum Message {
     /// A linearizable read has ended after this time.
     Probed(Result<(), StoreError>, Duration),
     /// The watches of the next group of connections must end.

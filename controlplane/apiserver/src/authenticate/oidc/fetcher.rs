@@ -7,24 +7,24 @@ use trierarch_supervision::{Component, Context, Job, StartError};
 
 use super::keys::KeySet;
 
-/// Internal: the key sets of the configured providers. They keep their keys while the fetcher restarts.
+/// The key sets of the configured providers. They keep their keys while the fetcher restarts.
 #[derive(Clone)]
-pub struct Providers(pub(crate) watch::Receiver<Vec<Arc<KeySet>>>);
+pub(crate) struct Providers(pub(crate) watch::Receiver<Vec<Arc<KeySet>>>);
 
-/// Internal: fetches each provider's keys periodically, and when a token has an unknown key.
-pub struct KeyFetcher {
+/// Fetches each provider's keys periodically, and when a token has an unknown key.
+pub(crate) struct KeyFetcher {
     providers: Providers,
     /// For each provider, its fetch or its wait for the next one. A slow provider does not delay the others.
     jobs: Vec<(Arc<KeySet>, Job)>,
 }
 
 /// One provider, and the URL of its keys if discovery can be skipped.
-pub struct Provider {
+pub(crate) struct Provider {
     keys: Arc<KeySet>,
     jwks_url: Option<String>,
 }
 
-pub enum Message {
+pub(crate) enum Message {
     /// The configuration has been reloaded.
     ProvidersChanged,
     /// A provider's keys must be fetched.

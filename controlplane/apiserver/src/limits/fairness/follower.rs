@@ -13,12 +13,12 @@ use crate::apiserver::ApiServer;
 /// The delay before the configuration is read again after the store has lost the watch's history.
 const RELIST_DELAY: Duration = Duration::from_millis(100);
 
-/// Internal: compiles the configuration whenever it changes. While this is down, requests use the last configuration.
-pub struct FairnessConfig {
+/// Compiles the configuration whenever it changes. While this is down, requests use the last configuration.
+pub(crate) struct FairnessConfig {
     server: Arc<ApiServer>,
 }
 
-pub enum Message {
+pub(crate) enum Message {
     /// A FlowSchema or a priority level may have changed.
     Changed,
     /// The store has ended the watch.
