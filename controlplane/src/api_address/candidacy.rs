@@ -148,6 +148,12 @@ impl Candidacy {
 
     async fn check_health(&mut self, context: &Context<Message>) {
         let Some(address) = self.address else { return };
+        if self.shared.floating.take_failure() {
+            // Another master takes the address meanwhile. The first candidacy of the next run starts a new thread.
+            self.server.close_connections_to(address);
+            return context.exit(&"the thread that announces the address has panicked");
+        }
+
         let store = &self.shared.store;
         let is_ready = store.ready(CHECK_INTERVAL).await.is_ok() && self.server.staleness().borrow().is_none();
         let status = store.status();
