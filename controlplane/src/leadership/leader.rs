@@ -63,7 +63,12 @@ impl Component for Leader {
 
     async fn start((term, children): Self::Input, context: &Context<Message>) -> Result<Self, StartError> {
         let standby = std::mem::take(&mut *term.setup.standby.lock().await);
-        let inputs = inputs(&term, standby)?;
+        let inputs = inputs(&term, standby);
+        if inputs.is_err() {
+            // An earlier run in this term may have recorded that the components run.
+            let _the_next_attempt_reports_again = components::report(&term.setup.parts.store, term.number, false).await;
+        }
+        let inputs = inputs?;
 
         let server = &term.setup.parts.server;
         let live = server.live_objects();
