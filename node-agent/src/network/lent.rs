@@ -27,6 +27,9 @@ impl<T: 'static> Lent<T> {
 
     /// Starts a job that sends the result of `wait`. It is polled once more when the value is reclaimed, so that a
     /// component whose mailbox is never empty still notices the event.
+    ///
+    /// The result is a signal, because the results of successive jobs would otherwise pile up while events never pause.
+    /// It may carry data only if the handler lends the value just once for each result.
     pub(super) fn lend<M: Send + 'static>(
         &mut self,
         mut value: OwnedMutexGuard<T>,
@@ -44,7 +47,7 @@ impl<T: 'static> Lent<T> {
                 _ = recalled => None,
             }
         };
-        actor.forward(job.into_stream().filter_map(std::future::ready));
+        actor.subscribe(job.into_stream().filter_map(std::future::ready));
     }
 }
 
