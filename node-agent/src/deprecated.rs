@@ -3,8 +3,18 @@
 //! Each module below holds the former names of one public module, which re-exports them.
 
 pub(crate) mod feeders {
+    use k8s_openapi::api::core::v1::Service;
+    use k8s_openapi::api::discovery::v1::EndpointSlice;
+    use trierarch_client::reflector::Reflected;
+    use trierarch_network::ServiceSnapshot;
+
     #[deprecated = "renamed to `has_terminating_endpoints`"]
     pub use crate::network::services::has_terminating_endpoints as somebody_leaves;
+
+    /// Returns all Services with their IPv4 addresses and endpoints, from the point of view of `node`.
+    pub fn snapshot(services: &Reflected<Service>, slices: &Reflected<EndpointSlice>, node: &str) -> ServiceSnapshot {
+        crate::network::services::snapshot_of(services, slices, node)
+    }
 }
 
 pub(crate) mod kubelet_admission {

@@ -9,7 +9,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use trierarch_api::exposure::{self, EXTERNAL_RULES_MAX, SOURCE_RANGES_ANNOTATION};
 use trierarch_client::reflector::Reflected;
 use trierarch_network::services::snapshot::{EndpointOf, ServiceOf, ServicePortOf, ServiceSnapshotOf};
-use trierarch_network::{AnyAddress, Block, Family, Peer, Protocol, ServiceKey, ServiceSnapshot, TrafficPolicy};
+use trierarch_network::{AnyAddress, Block, Family, Peer, Protocol, ServiceKey, TrafficPolicy};
 
 pub use crate::deprecated::feeders::*;
 
@@ -19,13 +19,8 @@ const PORT_ENDPOINTS_MAX: usize = 100_000;
 /// The maximum number of ports that only the slices of a headless Service have and that get SRV records.
 const UNDECLARED_PORTS_MAX: usize = 100;
 
-/// Returns all Services with their IPv4 addresses and endpoints, from the point of view of `node`.
-pub fn snapshot(services: &Reflected<ApiService>, slices: &Reflected<EndpointSlice>, node: &str) -> ServiceSnapshot {
-    snapshot_of(services, slices, node)
-}
-
-/// Like [`snapshot`], with all addresses that are an `A`.
-pub(super) fn snapshot_of<A: AnyAddress>(
+/// Returns all Services with those addresses and endpoints that are an `A`, from the point of view of `node`.
+pub(crate) fn snapshot_of<A: AnyAddress>(
     services: &Reflected<ApiService>,
     slices: &Reflected<EndpointSlice>,
     node: &str,
@@ -351,6 +346,7 @@ pub fn peers(nodes: &Reflected<Node>, own_name: &str) -> Vec<Peer> {
 #[cfg(test)]
 pub(super) mod tests {
     use serde_json::{Value, json};
+    use trierarch_network::ServiceSnapshot;
 
     use super::*;
 
@@ -381,7 +377,7 @@ pub(super) mod tests {
             "endpoints": [{"addresses": ["10.244.0.2"], "nodeName": "n1", "conditions": {"ready": true}},
                 {"addresses": ["10.244.1.2"], "nodeName": "n2", "conditions": {"ready": false, "serving": true, "terminating": true}}]}),
         );
-        let snapshot = snapshot(&services, &slices, "n1");
+        let snapshot: ServiceSnapshot = snapshot_of(&services, &slices, "n1");
         let service = &snapshot.services[&ServiceKey::new("n", "web")];
         assert_eq!(
             (
@@ -435,7 +431,7 @@ pub(super) mod tests {
             "db",
             json!({"metadata": {}, "spec": {"clusterIP": "None", "clusterIPs": ["None"]}}),
         );
-        let found = snapshot(&headless, &Reflected::new(), "n1");
+        let found: ServiceSnapshot = snapshot_of(&headless, &Reflected::new(), "n1");
         let service = found.services.values().next().unwrap();
         assert!(service.headless && service.cluster_ips.is_empty());
     }
