@@ -3,6 +3,7 @@
 use std::collections::{HashMap, HashSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use actix::dev::SendError;
@@ -49,6 +50,8 @@ pub struct Kubelet {
     // The pods that wait for an earlier pod of the same name, by uid, and whether an Event has said so.
     waiting: HashMap<String, bool>,
     resend: Option<SpawnHandle>,
+    // The number of pods that wait for a predecessor, or whose change did not fit into their worker's mailbox.
+    queue_length: Arc<AtomicUsize>,
     handover: Handover,
     reporter: Reporter,
     // Sends `PodsChanged`.
@@ -68,6 +71,7 @@ impl Kubelet {
             finished: HashSet::new(),
             waiting: HashMap::new(),
             resend: None,
+            queue_length: Arc::default(),
             handover: Handover::default(),
             reporter: Reporter::default(),
             pod_watch: None,
@@ -88,6 +92,9 @@ impl Kubelet {
             kubelet.reporter = Reporter::clone(&scope);
             kubelet.handover = handover.clone();
             kubelet.take_over(ctx);
+
+            let queue_length = Arc::clone(&kubelet.queue_length);
+            scope.measure_queue(move || queue_length.load(Ordering::Relaxed));
             kubelet
         }
     }
@@ -119,10 +126,10 @@ impl Kubelet {
         let objects = self.pods.objects();
         let mut present = HashSet::new();
         let mut new_pods: Vec<(String, Arc<Pod>)> = Vec::new();
-        let mut is_delivered = true;
+        let mut undelivered = 0_usize;
         let mut deliver = |worker: &Worker, event| {
             let is_full = matches!(worker.address.try_send(event), Err(SendError::Full(_)));
-            is_delivered &= !is_full;
+            undelivered += usize::from(is_full);
             !is_full
         };
         for pod in objects.values() {
@@ -208,7 +215,8 @@ impl Kubelet {
             );
             self.start_worker(uid, Arc::new(pod), true, record.unwrap_or_default(), ctx);
         }
-        if !is_delivered && self.resend.is_none() {
+        self.publish_queue(undelivered);
+        if undelivered > 0 && self.resend.is_none() {
             self.resend = Some(ctx.run_later(RESEND_DELAY, |act, ctx| {
                 act.resend = None;
                 act.sync(ctx);
@@ -306,6 +314,11 @@ impl Kubelet {
         self.leftovers
             .extend(leftovers::read(&self.context.config.data_dir).remove_entry(uid));
         self.sync(ctx);
+    }
+
+    fn publish_queue(&self, undelivered: usize) {
+        let length = self.waiting.len() + undelivered;
+        self.queue_length.store(length, Ordering::Relaxed);
     }
 
     fn publish_count(&self) {

@@ -491,3 +491,20 @@ async fn a_worker_that_panics_is_replaced_after_its_effects_have_ended() {
     wait_until(|| !kubelet.node.context.pod_dir("u").exists()).await;
     assert_eq!(kubelet.components.list()[0].restarts, 2);
 }
+
+#[actix::test]
+async fn a_pod_that_waits_for_its_predecessor_counts_as_queued() {
+    let kubelet = Supervised::start().await;
+    let worker = kubelet.crash().await;
+    let (end_effect, effect) = oneshot::channel();
+    worker.send(PanicDuring(effect)).await.unwrap_err();
+
+    let mut successor = Arc::unwrap_or_clone(pod(1, &Value::Null));
+    successor.metadata.uid = Some("successor".to_owned());
+    let objects = [(("n".to_owned(), "p".to_owned()), Arc::new(successor))];
+    kubelet.publisher.publish(objects.into(), true);
+    wait_until(|| kubelet.components.list()[0].queue_length == 1).await;
+
+    drop(end_effect);
+    wait_until(|| kubelet.components.list()[0].queue_length == 0).await;
+}
