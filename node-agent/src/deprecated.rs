@@ -18,8 +18,18 @@ pub(crate) mod feeders {
 }
 
 pub(crate) mod kubelet_admission {
+    use k8s_openapi::api::core::v1::Pod;
+
     #[deprecated = "renamed to `NodeAllocation`"]
     pub use crate::kubelet::decide::admission::NodeAllocation as Room;
+    use crate::kubelet::decide::admission::{NodeAllocation, refusal_on_host};
+    use crate::pod::observed::PodFailure;
+
+    /// Returns the reason for rejecting a pod, or `None` if a node without AppArmor admits it.
+    #[deprecated = "the kubelet admits pods itself"]
+    pub fn refusal(pod: &Pod, allocation: &NodeAllocation<'_>) -> Option<PodFailure> {
+        refusal_on_host(pod, allocation, false)
+    }
 }
 
 pub(crate) mod kubelet_context {
@@ -30,6 +40,29 @@ pub(crate) mod kubelet_context {
 pub(crate) mod kubelet_effects {
     #[deprecated = "renamed to `remove_run`"]
     pub use crate::kubelet::effects::remove_run as forget;
+}
+
+pub(crate) mod kubelet_handler {
+    use std::time::Duration;
+
+    use k8s_openapi::api::core::v1::{Container, HTTPGetAction};
+
+    use crate::kubelet::context::Context;
+    use crate::kubelet::decide::probe::Outcome;
+    use crate::kubelet::effects::handler::http_get_with_client;
+
+    /// Sends the HTTP GET request of a probe or hook.
+    #[deprecated = "the kubelet runs probes and hooks itself"]
+    pub async fn http_get(
+        context: &Context,
+        action: &HTTPGetAction,
+        container: &Container,
+        pod_ip: &str,
+        timeout: Duration,
+        user_agent: &str,
+    ) -> Outcome {
+        http_get_with_client(&context.http, action, container, pod_ip, timeout, user_agent).await
+    }
 }
 
 pub(crate) mod kubelet_resource_watch {
@@ -460,6 +493,28 @@ pub(crate) mod pod_backoff {
 }
 
 pub(crate) mod kubelet_volumes {
+    use crate::kubelet::volumes::payload::PayloadInput;
+    use crate::kubelet::volumes::{PodFiles, VolumeDirs, VolumeProblem, refresh_with, set_up_with};
     #[deprecated = "moved to `pod::host_path`"]
     pub use crate::pod::host_path;
+
+    /// Creates or refreshes all volumes. `version` must be new each time. Returns whether any files changed.
+    ///
+    /// # Errors
+    /// Returns one problem for each volume that cannot be set up. It is safe to retry.
+    #[deprecated = "the kubelet sets up volumes itself"]
+    pub fn set_up(
+        dirs: &VolumeDirs,
+        input: &PayloadInput<'_>,
+        version: &str,
+        memory_limit: Option<i64>,
+    ) -> Result<bool, Vec<VolumeProblem>> {
+        set_up_with(dirs, input, version, memory_limit, PodFiles::default())
+    }
+
+    /// Refreshes the volumes whose content comes from the API. One whose source was deleted keeps its last content.
+    #[deprecated = "the kubelet refreshes volumes itself"]
+    pub fn refresh(dirs: &VolumeDirs, input: &PayloadInput<'_>, version: &str) -> bool {
+        refresh_with(dirs, input, version, PodFiles::default())
+    }
 }

@@ -42,12 +42,7 @@ pub struct NodeAllocation<'a> {
     pub pods: &'a [&'a Pod],
 }
 
-/// Returns the reason for rejecting a pod, or `None` if a node without AppArmor admits it.
-pub fn refusal(pod: &Pod, allocation: &NodeAllocation<'_>) -> Option<PodFailure> {
-    refusal_on_host(pod, allocation, false)
-}
-
-/// Like [`refusal`], for a node that may have AppArmor.
+/// Returns the reason for rejecting a pod, or `None` if the node admits it.
 pub(crate) fn refusal_on_host(pod: &Pod, allocation: &NodeAllocation<'_>, has_app_armor: bool) -> Option<PodFailure> {
     let spec = pod.spec.as_ref()?;
     // A static pod cannot run elsewhere, so the requests of other pods do not keep it out.
@@ -250,7 +245,7 @@ mod tests {
             allocatable: &allocatable,
             pods: others,
         };
-        let found = refusal(&tolerant, &allocation).map(|failure| (failure.reason, failure.message));
+        let found = refusal_on_host(&tolerant, &allocation, false).map(|failure| (failure.reason, failure.message));
         assert_eq!(
             found
                 .as_ref()

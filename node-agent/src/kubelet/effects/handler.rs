@@ -11,6 +11,7 @@ use tokio::net::TcpStream;
 use trierarch_runtime::{Error as RuntimeError, ExecSpec, Runtime};
 use trierarch_transport::{authority, grpc};
 
+pub use crate::deprecated::kubelet_handler::*;
 use crate::kubelet::context::Context;
 use crate::kubelet::decide::probe::Outcome;
 use crate::metrics::runtime::measure;
@@ -142,17 +143,6 @@ pub(crate) fn redirects() -> reqwest::redirect::Policy {
 }
 
 /// Sends the HTTP GET request of a probe or hook.
-pub async fn http_get(
-    context: &Context,
-    action: &HTTPGetAction,
-    container: &Container,
-    pod_ip: &str,
-    timeout: Duration,
-    user_agent: &str,
-) -> Outcome {
-    http_get_with_client(&context.http, action, container, pod_ip, timeout, user_agent).await
-}
-
 pub(crate) async fn http_get_with_client(
     client: &reqwest::Client,
     action: &HTTPGetAction,

@@ -112,17 +112,7 @@ pub fn present(dirs: &VolumeDirs, pod: &Pod) -> bool {
 ///
 /// # Errors
 /// Returns one problem for each volume that cannot be set up. It is safe to retry.
-pub fn set_up(
-    dirs: &VolumeDirs,
-    input: &PayloadInput<'_>,
-    version: &str,
-    memory_limit: Option<i64>,
-) -> Result<bool, Vec<VolumeProblem>> {
-    set_up_with(dirs, input, version, memory_limit, PodFiles::default())
-}
-
-/// Like [`set_up`], for a pod that may project trust bundles and certificates.
-pub(super) fn set_up_with(
+pub(crate) fn set_up_with(
     dirs: &VolumeDirs,
     input: &PayloadInput<'_>,
     version: &str,
@@ -153,12 +143,7 @@ pub(super) fn set_up_with(
 }
 
 /// Refreshes the volumes whose content comes from the API. A volume whose source was deleted keeps its last content.
-pub fn refresh(dirs: &VolumeDirs, input: &PayloadInput<'_>, version: &str) -> bool {
-    refresh_with(dirs, input, version, PodFiles::default())
-}
-
-/// Like [`refresh`], for a pod that may project trust bundles and certificates.
-pub(super) fn refresh_with(
+pub(crate) fn refresh_with(
     dirs: &VolumeDirs,
     input: &PayloadInput<'_>,
     version: &str,
@@ -191,7 +176,7 @@ fn fs_group(pod: &Pod) -> Option<u32> {
 /// Builds the files of one pod's volumes within the pod's size budget. The budget is needed because one ConfigMap can be
 /// projected under any number of names.
 #[derive(Default)]
-pub(super) struct PodFiles {
+pub(crate) struct PodFiles {
     shared: SharedValues,
     charged_bytes: usize,
 }
@@ -496,7 +481,7 @@ mod tests {
             facts: &facts,
             tokens: &tokens,
         };
-        let problems = set_up(&dirs, &input, "v1", None).unwrap_err();
+        let problems = set_up_with(&dirs, &input, "v1", None, PodFiles::default()).unwrap_err();
         assert_eq!(problems.len(), 1);
         assert!(
             problems[0].volume == "many" && problems[0].message.contains("more than 256 MiB"),
@@ -533,7 +518,7 @@ mod tests {
             facts: &Default::default(),
             tokens: &Default::default(),
         };
-        let messages: Vec<String> = set_up(&dirs, &input, "v1", None)
+        let messages: Vec<String> = set_up_with(&dirs, &input, "v1", None, PodFiles::default())
             .unwrap_err()
             .into_iter()
             .map(|problem| problem.message)
