@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
-use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
+use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields, FormattedFields};
 use tracing_subscriber::registry::LookupSpan;
 use trierarch_primitives::backoff;
 
@@ -114,6 +114,14 @@ where
             words
                 .filter(|word| !is_long_number(word))
                 .for_each(|word| word.hash(&mut hasher));
+
+            // The same error in another component or object is another fault, but not in another request.
+            let spans = context.event_scope().into_iter().flatten();
+            for span in spans.filter(|span| span.name() != "request") {
+                let extensions = span.extensions();
+                let formatted = extensions.get::<FormattedFields<N>>();
+                formatted.map(|formatted| &formatted.fields).hash(&mut hasher);
+            }
         }
         let mut runs = self.runs.lock();
         let action = runs
@@ -168,6 +176,24 @@ mod tests {
             seconds(written([(0, 1), (1, 2), (2, 1), (3, 1), (30, 1)])),
             [0, 1, 2, 30]
         );
+    }
+
+    #[test]
+    fn each_component_has_its_own_lines_but_requests_share_theirs() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let log = tracing_subscriber::fmt()
+            .event_format(Summarised::new(tracing_subscriber::fmt::format(), true))
+            .with_writer(file.reopen().unwrap());
+        tracing::subscriber::with_default(log.finish(), || {
+            for name in ["a", "b", "c"] {
+                tracing::info_span!("component", actor = name).in_scope(|| tracing::warn!("Failed"));
+                tracing::info_span!("request", path = name).in_scope(|| tracing::warn!("Refused"));
+            }
+        });
+
+        let text = std::fs::read_to_string(file.path()).unwrap();
+        assert_eq!(text.matches("Failed").count(), 3, "{text}");
+        assert_eq!(text.matches("Refused").count(), 2, "{text}");
     }
 
     #[test]
