@@ -37,6 +37,8 @@ struct State {
     queued_at: HashMap<String, Timestamp>,
     /// When each agent last responded that it runs, but cannot renew its Lease.
     cannot_renew_at: HashMap<String, Timestamp>,
+    /// The time until which each node may be silent because its agent has to restart.
+    restart_deadlines: HashMap<String, Timestamp>,
     /// When the leader last sent its pings, and when its last stall ended.
     running_at: Option<Timestamp>,
     resumed_at: Option<Timestamp>,
@@ -155,6 +157,16 @@ impl NodeLiveness {
         }
     }
 
+    /// Allows a node to be silent until `deadline`, also across a crash of the controller.
+    pub(super) fn expect_restart(&self, node: &str, deadline: Timestamp) {
+        self.state.lock().restart_deadlines.insert(node.to_owned(), deadline);
+    }
+
+    pub(super) fn may_be_restarting(&self, node: &str, now: Timestamp) -> bool {
+        let state = self.state.lock();
+        state.restart_deadlines.get(node).is_some_and(|end| now < *end)
+    }
+
     /// Returns whether the leader was paused or starved so recently that nodes may not have reconnected yet.
     pub(crate) fn was_leader_stalled(&self, now: Timestamp) -> bool {
         let state = self.state.lock();
@@ -238,6 +250,7 @@ impl NodeLiveness {
         state.heartbeats.remove(node);
         state.cannot_renew_at.remove(node);
         state.queued_at.remove(node);
+        state.restart_deadlines.remove(node);
         state.connected_at.remove(node);
     }
 

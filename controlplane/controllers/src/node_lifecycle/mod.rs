@@ -46,8 +46,6 @@ pub(crate) struct NodeMonitor {
     blackout_at: Option<Timestamp>,
     /// When the controller resumed after a crash, during which nobody recorded the renewals of Leases.
     resumed_at: Option<Timestamp>,
-    /// The time until which each node may be silent because its agent has to restart.
-    restart_deadlines: HashMap<String, Timestamp>,
 }
 
 impl NodeMonitor {
@@ -62,7 +60,6 @@ impl NodeMonitor {
             evictions_stop: EvictionsStop::default(),
             blackout_at: None,
             resumed_at: None,
-            restart_deadlines: HashMap::new(),
         }
     }
 
@@ -77,10 +74,6 @@ impl NodeMonitor {
             .and_then(|lease| lease.value()["spec"]["leaseDurationSeconds"].as_u64())
             .unwrap_or(0);
         self.grace.max(KUBERNETES_GRACE).max(Duration::from_secs(declared))
-    }
-
-    fn may_be_restarting(&self, node: &str, now: Timestamp) -> bool {
-        self.restart_deadlines.get(node).is_some_and(|end| now < *end)
     }
 
     fn runs_our_agent(&self, node: &Object) -> bool {
@@ -110,7 +103,10 @@ impl NodeMonitor {
         {
             *blackout_at = Some(context.now);
         }
-        blackout_at.is_some_and(|at| context.now < at + RECONNECT_WITHIN + fallback_interval(context.view))
+
+        // The blackout may have lasted until the controller resumed.
+        let latest = self.resumed_at.filter(|_| is_in_blackout(&value)).max(*blackout_at);
+        latest.is_some_and(|at| context.now < at + RECONNECT_WITHIN + fallback_interval(context.view))
     }
 }
 
@@ -192,13 +188,12 @@ impl Reconciler for NodeMonitor {
                     }
                     if old.is_some_and(|old| has_added_family(old, node)) && is_reported(node) {
                         let deadline = self.liveness.now() + RESTART_WITHIN;
-                        self.restart_deadlines.insert(node.name.clone(), deadline);
+                        self.liveness.expect_restart(&node.name, deadline);
                     }
                     keys.push(node.key());
                 }
                 (Some(node), None) => {
                     self.liveness.remove(&node.name);
-                    self.restart_deadlines.remove(&node.name);
                     self.silent_nodes.remove(&node.name);
                     // With fewer nodes, the fraction of silent ones has changed.
                     keys.extend(self.silent_nodes.keys().map(|name| ObjectKey::new(NODES, "", name)));
@@ -229,7 +224,7 @@ impl Reconciler for NodeMonitor {
                 .liveness
                 .was_leader_stalled(context.now - fallback_interval(context.view))
             || self.liveness.is_reconnecting(&key.name, context.now);
-        let must_wait = may_be_leader_fault || self.may_be_restarting(&key.name, context.now);
+        let must_wait = may_be_leader_fault || self.liveness.may_be_restarting(&key.name, context.now);
         if silent && (must_wait || (runs_without_api && silent_for < Some(KUBERNETES_GRACE))) {
             let is_cut_off = !must_wait
                 && silent_for >= Some(RECONNECT_WITHIN)

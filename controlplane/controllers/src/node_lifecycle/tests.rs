@@ -77,6 +77,13 @@ impl World {
         )
     }
 
+    /// Replaces the controller, as its runner does after a crash.
+    fn restart(&self) {
+        let mut monitor = self.lifecycle.0.lock();
+        *monitor = NodeMonitor::new(self.liveness.clone(), GRACE, monitor.elected_at);
+        monitor.resume();
+    }
+
     fn settle(&self) {
         for _ in 0..10 {
             let mut quiet = true;
@@ -335,6 +342,33 @@ fn silence_during_a_crash_of_the_controller_does_not_count() {
 
     world.cluster.advance(GRACE);
     assert!(!world.decide("a").is_empty());
+}
+
+#[test]
+fn a_crash_of_the_controller_does_not_shorten_the_time_to_reconnect_after_a_blackout() {
+    let world = World::new(&["a", "b"]);
+    world.cluster.advance(GRACE);
+    world.settle();
+
+    world.restart();
+    for (seconds, is_ready) in [(9, true), (1, false)] {
+        world.cluster.advance(Duration::from_secs(seconds));
+        world.renew("b");
+        world.settle();
+        assert_eq!(world.pod_is_ready("a"), is_ready);
+    }
+}
+
+#[test]
+fn a_crash_of_the_controller_does_not_shorten_the_time_for_an_agent_to_restart() {
+    let world = World::new(&["a"]);
+    world.liveness.expect_restart("a", world.cluster.now() + RESTART_WITHIN);
+
+    world.restart();
+    for is_waiting in [true, false] {
+        world.cluster.advance(RESTART_WITHIN / 2);
+        assert_eq!(world.decide("a").is_empty(), is_waiting);
+    }
 }
 
 #[test]
