@@ -15,7 +15,7 @@ use actix::{
 use jiff::Timestamp;
 use tracing::Instrument as _;
 use trierarch_api::ObjectKey;
-use trierarch_supervision::{Scope, hold_restart, panic_text};
+use trierarch_supervision::{Scope, hold_restart, linked, panic_text};
 
 pub use super::controller::{Context, Controller};
 use super::decision::{Decision, Delivery, FollowUp};
@@ -173,11 +173,12 @@ impl Runner {
                 FollowUp::Start(job) => {
                     let runner = ctx.address();
                     let running = job.run(self.recorder.clone(), self.scope.clone());
-                    spawn_holding_restart(async move {
+                    // The link lets the job take holds of its own.
+                    spawn_holding_restart(linked(Box::pin(async move {
                         if let Some(delivery) = running.await {
                             let _the_runner_may_have_ended = runner.send(JobEnded(delivery)).await;
                         }
-                    });
+                    })));
                 }
             }
         }

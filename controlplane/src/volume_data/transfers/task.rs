@@ -128,7 +128,19 @@ impl Task {
     }
 }
 
-async fn apply(shared: &Shared, write: Write) -> Result<(), ApiError> {
+/// Performs a write, which outlives a crash of the controller and delays its restart. The next task could otherwise
+/// restore into a directory that a late switch puts into use.
+async fn apply(shared: &Arc<Shared>, write: Write) -> Result<(), ApiError> {
+    let shared = Arc::clone(shared);
+    let hold = trierarch_supervision::hold_restart();
+    let writing = tokio::spawn(async move {
+        let _hold = hold;
+        patch_and_record(&shared, write).await
+    });
+    writing.await.map_err(ApiError::internal)?
+}
+
+async fn patch_and_record(shared: &Shared, write: Write) -> Result<(), ApiError> {
     shared
         .services
         .local
