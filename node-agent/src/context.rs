@@ -44,7 +44,8 @@ pub struct NodeContext {
     pub(crate) addressing: crate::network::addressing::Addressing,
     /// The cluster's latest settings. They are updated before the pod network uses the pod CIDRs that came with them.
     pub(crate) network_settings: watch::Sender<trierarch_api::cluster_network::ClusterNetwork>,
-    pub(crate) extras: crate::config::AgentExtras,
+    /// The agent's whole configuration, from which `config` is derived.
+    pub(crate) options: crate::config::Config,
     /// The agent's supervised components, with their states.
     pub(crate) components: trierarch_supervision::Components,
     pub(crate) devices: Arc<crate::devices::manager::Devices>,

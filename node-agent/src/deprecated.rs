@@ -2,6 +2,109 @@
 //!
 //! Each module below holds the former names of one public module, which re-exports them.
 
+pub(crate) mod config {
+    use std::net::IpAddr;
+    use std::sync::Arc;
+
+    use trierarch_api::cluster_network::ClusterNetwork;
+    use trierarch_network::Family;
+
+    use crate::config::{AgentConfig, Certificates, Config};
+    use crate::network::settings;
+
+    /// The node's settings for IP families and proxies.
+    #[derive(Clone, Debug, Default)]
+    #[non_exhaustive]
+    pub struct AgentExtras {
+        /// The peers that may name the clients of Ingresses and Gateways.
+        pub trusted_proxies: trierarch_ingress::extensions::TrustedProxies,
+        /// The cluster's ranges, in place of `cluster_cidr`, `service_cidr` and `cluster_dns` of [`AgentConfig`].
+        pub network: Option<ClusterNetwork>,
+        /// The node's addresses, at most one of each family. They take precedence over `node_ip` of [`AgentConfig`],
+        /// which is `0.0.0.0` on a node without IPv4.
+        pub node_ips: Vec<IpAddr>,
+        /// Notified when the agent must be started again, because it has saved other ranges or the node has got the
+        /// IPv6 address that it lacked.
+        pub on_restart_needed: Option<Arc<tokio::sync::Notify>>,
+    }
+
+    impl Config {
+        /// Merges the released types. Where they overlap, `extras` takes precedence.
+        pub(crate) fn from_released(config: AgentConfig, extras: AgentExtras) -> Self {
+            let ipv4 = ClusterNetwork::new(config.cluster_cidr.net().into(), config.service_cidr.net().into());
+            let mut merged = Self {
+                node_ips: extras.node_ips,
+                network: extras.network.unwrap_or(ipv4),
+                cluster_dns: extras.network.is_none().then_some(IpAddr::V4(config.cluster_dns)),
+                trusted_proxies: extras.trusted_proxies,
+                on_restart_needed: extras.on_restart_needed,
+                certificates: Certificates::External {
+                    client: config.client,
+                    serving: config.serving,
+                    cluster_ca_pem: config.cluster_ca_pem,
+                    credentials: config.credentials,
+                },
+                node_name: config.node_name,
+                data_dir: config.data_dir,
+                images_dir: config.images_dir,
+                cgroup_parent: config.cgroup_parent,
+                streaming_address: config.streaming_address,
+                cluster_domain: config.cluster_domain,
+                resolv_conf: config.resolv_conf,
+                dns_upstreams: config.dns_upstreams,
+                cpu_millis: config.cpu_millis,
+                memory_bytes: config.memory_bytes,
+                ephemeral_storage_bytes: config.ephemeral_storage_bytes,
+                pods_max: config.pods_max,
+                reserves: config.reserves,
+                registries: config.registries,
+                registries_file: config.registries_file,
+                image_import_dir: config.image_import_dir,
+                heartbeat: config.heartbeat,
+                labels: config.labels,
+                taints: config.taints,
+                version: config.version,
+                provider_id: config.provider_id,
+                pod_manifest_path: config.pod_manifest_path,
+                system_log_dir: config.system_log_dir,
+                has_ingress_access_log: config.has_ingress_access_log,
+                host_firewall: config.host_firewall,
+            };
+
+            if !config.node_ip.is_unspecified() || !settings::initial(&merged).has(Family::V6) {
+                merged.node_ips.push(config.node_ip.into());
+            }
+            merged
+        }
+    }
+
+    #[cfg(test)]
+    mod tests {
+        use super::*;
+
+        #[tokio::test]
+        async fn the_extras_take_precedence() {
+            let client = crate::kubelet::tests::fake_api(|_request| std::future::pending()).await;
+            let serving = Arc::new(crate::node::bootstrap::ServingIdentity::default());
+            let mut config = AgentConfig::new("n1", [127, 0, 0, 1].into(), client, serving, Vec::new());
+            config.cluster_dns = [10, 96, 0, 53].into();
+            let addresses = |extras: AgentExtras| {
+                let derived = Config::from_released(config.clone(), extras).to_released();
+                [derived.node_ip.octets(), derived.cluster_dns.octets()]
+            };
+            assert_eq!(addresses(AgentExtras::default()), [[127, 0, 0, 1], [10, 96, 0, 53]]);
+
+            let network = ClusterNetwork::new("10.1.0.0/16".parse().unwrap(), "10.2.0.0/16".parse().unwrap());
+            let extras = AgentExtras {
+                network: Some(network),
+                node_ips: vec![[127, 0, 0, 2].into()],
+                ..AgentExtras::default()
+            };
+            assert_eq!(addresses(extras), [[127, 0, 0, 2], [10, 2, 0, 10]]);
+        }
+    }
+}
+
 pub(crate) mod feeders {
     use k8s_openapi::api::core::v1::Service;
     use k8s_openapi::api::discovery::v1::EndpointSlice;
@@ -157,11 +260,7 @@ pub(crate) mod run {
     ) -> Result<(), AgentError> {
         let path = config.data_dir.clone();
         let port = config.streaming_address.port();
-        let config = Config {
-            node: config,
-            extras,
-            identity: None,
-        };
+        let config = Config::from_released(config, extras);
         match on_own_thread(config, shutdown).await {
             Ok(outcome) => outcome.map_err(|error| released_error(error, path, port)),
             Err(source) => Err(AgentError::Directory { path, source }),

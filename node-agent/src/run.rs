@@ -44,8 +44,9 @@ use crate::{data_dir, task, tree};
 #[doc(hidden)]
 pub fn run_agent(config: Config, shutdown: LocalBoxFuture<'_, ()>) -> LocalBoxFuture<'_, Result<(), RunError>> {
     Box::pin(async move {
-        let host = Box::pin(prepare_host(&config)).await?;
-        let inputs = Box::pin(create_inputs(config, host)).await?;
+        let released = config.to_released();
+        let host = Box::pin(prepare_host(&config, &released)).await?;
+        let inputs = Box::pin(create_inputs(config, released, host)).await?;
         let components = inputs.context.components.clone();
         let tree = components.start(tree::children(&inputs));
 
@@ -67,19 +68,15 @@ struct Host {
 }
 
 /// Checks that the node can run, restores its routes, and adopts its containers.
-async fn prepare_host(
-    Config {
-        node: config, extras, ..
-    }: &Config,
-) -> Result<Host, RunError> {
+async fn prepare_host(config: &Config, released: &AgentConfig) -> Result<Host, RunError> {
     // Another part of the process may have chosen the provider already; it is the same one.
     let _ = trierarch_tls::provider().install_default();
     // Files that pods see must have the modes that Kubernetes specifies, regardless of the umask that the agent
     // inherited.
     umask(Mode::S_IWGRP | Mode::S_IWOTH);
 
-    check_saved_state(config).await?;
-    let addressing = Addressing::new(config, extras);
+    check_saved_state(released).await?;
+    let addressing = Addressing::new(config);
     addressing
         .check(settings::saved(&config.data_dir).is_some())
         .map_err(|missing| RunError::MissingAddress { family: missing.0 })?;
@@ -88,7 +85,7 @@ async fn prepare_host(
     // The next request can take many seconds without masters, and running pods must not wait for it.
     pod_network::restore_routes(&config.data_dir, &addressing.node_ips).await;
     // Errors are ignored: unreachable masters must not prevent the node from starting.
-    if let Ok(Some(holder)) = name::other_holder(&config.client, &config.node_name, addressing.node_ip()).await {
+    if let Ok(Some(holder)) = name::other_holder(&released.client, &config.node_name, addressing.node_ip()).await {
         let name = config.node_name.clone();
         return Err(RunError::NameTaken { name, holder });
     }
@@ -110,12 +107,7 @@ async fn prepare_host(
 }
 
 /// Creates the state, caches, channels and sockets that outlive the restarts of components.
-async fn create_inputs(config: Config, host: Host) -> Result<tree::Inputs, RunError> {
-    let Config {
-        node: config,
-        extras,
-        identity,
-    } = config;
+async fn create_inputs(options: Config, config: AgentConfig, host: Host) -> Result<tree::Inputs, RunError> {
     let machine = status::read_machine(&config.data_dir);
     let caches = Caches::new(&config.client, &config.node_name);
     let (events, backlog) = Recorder::with_backlog(config.client.clone(), config.node_name.clone());
@@ -130,8 +122,8 @@ async fn create_inputs(config: Config, host: Host) -> Result<tree::Inputs, RunEr
 
     let node = NodeContext {
         addressing: host.addressing,
-        network_settings: watch::Sender::new(settings::initial(&config, &extras)),
-        extras,
+        network_settings: watch::Sender::new(settings::initial(&options)),
+        options,
         images: images.with_sources(&config),
         allocatable: status::allocatable(&config, &machine),
         runtime: host.runtime,
@@ -172,7 +164,6 @@ async fn create_inputs(config: Config, host: Host) -> Result<tree::Inputs, RunEr
     );
 
     Ok(tree::Inputs {
-        identity: identity.map(Arc::new),
         lease: lease::Input::new(&context.config, applied, context.pings.clone()),
         streaming: Server::new(Arc::clone(&context.storage), pods.clone(), listener),
         context,
@@ -198,7 +189,7 @@ fn mount_memory_dir(data_dir: &std::path::Path) -> Result<(), AgentError> {
 }
 
 /// Starts the container runtime, which adopts the running pods, and installs the observers for metrics.
-async fn start_runtime(config: &AgentConfig) -> Result<Arc<Runtime>, RunError> {
+async fn start_runtime(config: &Config) -> Result<Arc<Runtime>, RunError> {
     let runtime_config = RuntimeConfig {
         root_dir: config.data_dir.join("runtime"),
         cgroup_parent: config.cgroup_parent.clone(),
@@ -225,7 +216,7 @@ async fn check_saved_state(config: &AgentConfig) -> Result<(), AgentError> {
 }
 
 /// Removes the files and image pins of containers that the runtime does not know.
-async fn remove_leftovers(config: &AgentConfig, runtime: &Runtime, store: &trierarch_images::Store) {
+async fn remove_leftovers(config: &Config, runtime: &Runtime, store: &trierarch_images::Store) {
     let known: BTreeSet<String> = runtime
         .list_containers()
         .into_iter()

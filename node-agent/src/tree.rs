@@ -27,7 +27,6 @@ const REGISTRATION: &str = "registration";
 /// What the components are created from. It outlives their restarts.
 pub(crate) struct Inputs {
     pub(crate) context: Arc<Context>,
-    pub(crate) identity: Option<Arc<bootstrap::Identity>>,
     pub(crate) machine: host::Machine,
     pub(crate) caches: Caches,
     /// The pods that are bound to the node, and its static pods.
@@ -41,7 +40,7 @@ pub(crate) struct Inputs {
 
 /// Returns the whole tree.
 pub(crate) fn children(inputs: &Inputs) -> Vec<Child> {
-    let mut all = inputs.identity.as_ref().map(certificates).unwrap_or_default();
+    let mut all = inputs.context.options.identity().map(certificates).unwrap_or_default();
     all.extend(cluster_view(inputs));
     all.extend(presence(inputs));
     all.extend(networking(inputs));

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use anyhow::{anyhow, bail, ensure};
 use serde::{Deserialize, Serialize};
 use trierarch_api::cluster_network::{ClusterNetwork, Ranges};
-use trierarch_network::{Cidr, Family};
+use trierarch_network::Family;
 
 const POD_CIDR: &str = "10.244.0.0/16";
 const SERVICE_CIDR: &str = "10.96.0.0/16";
@@ -72,15 +72,6 @@ impl Networks {
         if let Some(stored) = stored.map(|stored| self.settings().following(stored)) {
             (self.pod_cidr, self.service_cidr) = (stored.pod_cidrs, stored.service_cidrs);
         }
-    }
-
-    /// Returns the IPv4 ranges of pods and Services, for the released configuration types. Without IPv4, they are the
-    /// defaults and have no effect.
-    pub fn ipv4(&self) -> [Cidr; 2] {
-        [(self.pod_cidr, POD_CIDR), (self.service_cidr, SERVICE_CIDR)].map(|(ranges, default)| {
-            let default = default.parse().expect("the default is valid");
-            ranges.iter().find_map(Cidr::from_net).unwrap_or(default)
-        })
     }
 
     /// Returns the command-line options whose values differ from the defaults.

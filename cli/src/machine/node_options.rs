@@ -5,7 +5,6 @@ use std::path::Path;
 use anyhow::ensure;
 use k8s_openapi::api::core::v1::Taint;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use trierarch_agent::AgentConfig;
 use trierarch_agent::node::reserves::{Reserves, parse_reserved, parse_threshold};
 use trierarch_agent::node::status;
 use trierarch_api::names;
@@ -24,11 +23,11 @@ pub struct NodeOptions {
     /// Label to set when the node first registers (repeatable)
     #[arg(long, visible_alias = "node-labels", value_name = "KEY=VALUE")]
     #[arg(value_delimiter = ',', value_parser = parse_label)]
-    node_label: Vec<(String, String)>,
+    pub node_label: Vec<(String, String)>,
     /// Taint to set when the node first registers (repeatable)
     #[arg(long, visible_alias = "register-with-taints", value_name = "KEY[=VALUE]:EFFECT")]
     #[arg(value_delimiter = ',', value_parser = parse_taint)]
-    node_taint: Vec<Taint>,
+    pub node_taint: Vec<Taint>,
     /// Resources to reserve for the operating system, such as cpu=250m,memory=512Mi; also ephemeral-storage and pid
     #[arg(long, value_name = "RESOURCE=QUANTITY", value_delimiter = ',', value_parser = parse_reserved)]
     system_reserved: Vec<(String, Quantity)>,
@@ -37,7 +36,7 @@ pub struct NodeOptions {
     kube_reserved: Vec<(String, Quantity)>,
     /// Maximum number of pods on this node, up to 254
     #[arg(long, value_name = "PODS", default_value_t = 110, value_parser = parse_max_pods)]
-    max_pods: i64,
+    pub max_pods: i64,
     /// Quantity or percentage of memory.available, nodefs.available or imagefs.available below which pods are evicted
     /// (repeatable) [default: 100Mi of memory, and the lesser of 10% and 2Gi of the disk]
     #[arg(long, value_name = "SIGNAL<AMOUNT", value_delimiter = ',', value_parser = parse_threshold)]
@@ -70,14 +69,7 @@ impl NodeOptions {
         Ok(())
     }
 
-    pub fn apply(self, config: &mut AgentConfig) {
-        config.reserves = self.reserves();
-        config.labels.extend(self.node_label);
-        config.taints = self.node_taint;
-        config.pods_max = self.max_pods;
-    }
-
-    fn reserves(&self) -> Reserves {
+    pub fn reserves(&self) -> Reserves {
         Reserves {
             system: self.system_reserved.iter().cloned().collect(),
             kube: self.kube_reserved.iter().cloned().collect(),

@@ -121,11 +121,12 @@ pub(crate) fn context(config: AgentConfig) -> Arc<Context> {
     );
     let store = trierarch_images::Store::open(dir.join("images")).unwrap();
     let pull_token = PullToken::new(client.clone(), "n1".into(), nodes.clone());
+    let options = crate::config::Config::from_released(config.clone(), Default::default());
     Arc::new(Context::new(
         NodeContext {
-            addressing: crate::network::addressing::Addressing::new(&config, &Default::default()),
-            network_settings: watch::Sender::new(crate::network::settings::initial(&config, &Default::default())),
-            extras: Default::default(),
+            addressing: crate::network::addressing::Addressing::new(&options),
+            network_settings: watch::Sender::new(crate::network::settings::initial(&options)),
+            options,
             images: ImageManager::new(store, Default::default(), pull_token, events.clone()),
             runtime: Arc::new(Runtime::new(runtime).unwrap()),
             events,

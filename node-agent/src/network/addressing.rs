@@ -6,7 +6,7 @@ use trierarch_api::cluster_network::Ranges;
 use trierarch_network::{Address, Block, Family, host};
 
 use super::settings;
-use crate::config::{AgentConfig, AgentExtras};
+use crate::config::Config;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Addressing {
@@ -33,25 +33,19 @@ pub(crate) struct MissingAddress(pub(crate) Family);
 
 impl Addressing {
     /// Combines the options, the saved settings and the host's addresses. Call [`Addressing::check`] before using it.
-    pub(crate) fn new(config: &AgentConfig, extras: &AgentExtras) -> Self {
-        let network = settings::initial(config, extras);
-        let ipv4 = Some(config.node_ip).filter(|address| !address.is_unspecified() || !network.has(Family::V6));
-        let addresses = extras.node_ips.iter().copied().chain(ipv4.map(IpAddr::V4));
-        let of_family = |family| match addresses.clone().find(|one| Family::of(*one) == family) {
+    pub(crate) fn new(config: &Config) -> Self {
+        let network = settings::initial(config);
+        let of_family = |family| match config.node_ips.iter().copied().find(|one| Family::of(*one) == family) {
             None if family == Family::V6 => host::ipv6_address().map(IpAddr::V6),
             given => given,
         };
-        let has_configured_dns =
-            extras.network.is_none() && network.service_cidrs.primary() == config.service_cidr.net().trunc();
+        let has_configured_range = network.service_cidrs.primary() == config.network.service_cidrs.primary();
+        let cluster_dns = config.cluster_dns.filter(|_| has_configured_range);
         Self {
             node_ips: network.families().filter_map(of_family).collect(),
             pod_cidrs: network.pod_cidrs,
             service_cidrs: network.service_cidrs,
-            cluster_dns: if has_configured_dns {
-                config.cluster_dns.into()
-            } else {
-                network.dns_address()
-            },
+            cluster_dns: cluster_dns.unwrap_or_else(|| network.dns_address()),
         }
     }
 

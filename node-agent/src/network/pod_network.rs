@@ -111,7 +111,7 @@ impl Component for PodNetworkSync {
         context.pings.set_cluster_size(context.nodes.objects().len());
         let set_up = self.set_up().await;
         self.is_agent_restarting = matches!(set_up, Err(SetUpError::Settings(SettingsError::RestartNeeded)))
-            && context.extras.on_restart_needed.is_some();
+            && context.options.on_restart_needed.is_some();
         if self.is_agent_restarting {
             return;
         }

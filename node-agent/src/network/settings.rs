@@ -12,7 +12,7 @@ use trierarch_api::cluster_network::{ClusterNetwork, SETTINGS_ANNOTATION};
 use trierarch_primitives::atomic_file::{self, Durability, Mode};
 use trierarch_primitives::stored;
 
-use crate::config::{AgentConfig, AgentExtras};
+use crate::config::{AgentConfig, Config};
 use crate::context::NodeContext;
 
 /// The subdirectory of the data directory for the state of the network.
@@ -50,7 +50,7 @@ impl Follower {
             return Ok(());
         };
         let stored: ClusterNetwork = serde_json::from_str(text)?;
-        let wanted = configured(&context.config, &context.extras).following(stored);
+        let wanted = context.options.network.following(stored);
         context
             .network_settings
             .send_if_modified(|current| std::mem::replace(current, wanted) != wanted);
@@ -131,13 +131,13 @@ fn load(data_dir: &Path) -> io::Result<Option<ClusterNetwork>> {
 }
 
 /// Returns the settings with which the agent starts.
-pub(crate) fn initial(config: &AgentConfig, extras: &AgentExtras) -> ClusterNetwork {
-    let configured = configured(config, extras);
+pub(crate) fn initial(config: &Config) -> ClusterNetwork {
+    let configured = config.network;
     saved(&config.data_dir).map_or(configured, |stored| configured.following(stored))
 }
 
 pub(super) fn request_restart(context: &NodeContext, reason: &str) {
-    if let Some(restart) = &context.extras.on_restart_needed {
+    if let Some(restart) = &context.options.on_restart_needed {
         tracing::info!(reason, "Requested a restart of the agent");
         restart.notify_one();
     }
@@ -145,11 +145,6 @@ pub(super) fn request_restart(context: &NodeContext, reason: &str) {
 
 fn path(data_dir: &Path) -> PathBuf {
     data_dir.join(STATE_DIR).join("settings.json")
-}
-
-fn configured(config: &AgentConfig, extras: &AgentExtras) -> ClusterNetwork {
-    let ipv4 = ClusterNetwork::new(config.cluster_cidr.net().into(), config.service_cidr.net().into());
-    extras.network.unwrap_or(ipv4)
 }
 
 #[cfg(test)]
@@ -197,7 +192,7 @@ mod tests {
             start_and_receive(changed).await.unwrap();
         }
         assert_eq!(
-            initial(&config, &AgentExtras::default()).pod_cidrs.primary(),
+            initial(&context(config.clone()).options).pod_cidrs.primary(),
             config.cluster_cidr.net()
         );
         assert!(matches!(
@@ -216,7 +211,7 @@ mod tests {
             config.data_dir = directory.path().to_owned();
             repair(&config)
                 .await
-                .map(|()| initial(&config, &AgentExtras::default()))
+                .map(|()| initial(&Config::from_released(config.clone(), Default::default())))
         };
         let failure = json!({"kind": "Status", "code": 500});
         assert!(

@@ -122,7 +122,7 @@ fn check_addresses(context: &NodeContext, usable: Option<Ipv6Addr>) {
 
 /// Returns the IPv6 address that the node uses or would use, if the host has it now.
 async fn usable_address(context: &NodeContext) -> Option<Ipv6Addr> {
-    let known = context.addressing.node_ips.iter().chain(&context.extras.node_ips);
+    let known = context.addressing.node_ips.iter().chain(&context.options.node_ips);
     let chosen = known.copied().find_map(Ipv6Addr::from_ip);
     let read = move || match chosen {
         Some(address) => host::has_ipv6_address(address).then_some(address),

@@ -1,18 +1,17 @@
 //! `trierarch agent`: runs a node.
 
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, bail};
 use tokio::sync::Notify;
-use trierarch_agent::AgentConfig;
-use trierarch_agent::config::{Config, HostFirewall};
+use trierarch_agent::config::{Certificates, Config, HostFirewall};
 use trierarch_agent::node::bootstrap::{Identity, Join};
 use trierarch_client::JoinToken;
 use trierarch_client::token::Admits;
-use trierarch_images::{Auth, Mirror, RegistriesFile};
-use trierarch_network::{AnyAddress as _, Family};
+use trierarch_images::{Auth, Mirror, RegistriesFile, RegistryOptions};
+use trierarch_network::Family;
 
 use crate::machine::restart::{self, AfterStop};
 use crate::machine::{self, Instance, Networks, Role, address, networks, own_addresses, service};
@@ -217,20 +216,8 @@ pub fn run(mut args: Args) -> anyhow::Result<()> {
         {
             tracing::warn!(error = format!("{error:#}"), "Could not save the node's record");
         }
-        let mut extras = trierarch_agent::config::AgentExtras::default();
-        args.proxies.apply(&mut extras.trusted_proxies);
         let families_changed = Arc::new(Notify::new());
-        let ipv4 = addresses
-            .into_iter()
-            .find_map(Ipv4Addr::from_ip)
-            .unwrap_or(Ipv4Addr::UNSPECIFIED);
-        extras.on_restart_needed = Some(Arc::clone(&families_changed));
-        (extras.network, extras.node_ips) = (Some(args.networks.settings()), node_ips);
-        let config = Config {
-            node: agent_config(args, &name, ipv4, &identity, images_dir),
-            extras,
-            identity: Some(identity),
-        };
+        let config = agent_config(args, name, node_ips, identity, images_dir, &families_changed);
         let mut after_stop = AfterStop::Exit;
         let stop = async {
             tokio::select! {
@@ -277,14 +264,14 @@ fn install_service(
     service::install(instance, token)
 }
 
-fn agent_config(args: Args, name: &str, address: Ipv4Addr, identity: &Identity, images_dir: PathBuf) -> AgentConfig {
-    let mut config = AgentConfig::new(
-        name,
-        address,
-        identity.client.clone(),
-        Arc::clone(&identity.serving) as _,
-        identity.authority_pem.clone().into_bytes(),
-    );
+fn agent_config(
+    args: Args,
+    node_name: String,
+    node_ips: Vec<IpAddr>,
+    identity: Identity,
+    images_dir: PathBuf,
+    on_restart_needed: &Arc<Notify>,
+) -> Config {
     // The masters hold pushed and imported images under any name, so they are tried before the registry in the
     // image's name.
     let mirror = |url: &String| Mirror {
@@ -292,30 +279,50 @@ fn agent_config(args: Args, name: &str, address: Ipv4Addr, identity: &Identity, 
         auth: Auth::Anonymous,
         ca_pem: Some(identity.authority_pem.clone().into_bytes()),
     };
-    config.credentials = Some(Arc::clone(&identity.credentials));
-    config.registries.mirrors = args.join.iter().map(mirror).collect();
-    config.cluster_dns = Ipv4Addr::from_ip(args.networks.dns_address()).unwrap_or(config.cluster_dns);
-    [config.cluster_cidr, config.service_cidr] = args.networks.ipv4();
-    config.cluster_domain = args.networks.cluster_domain;
-    args.node.apply(&mut config);
-    config.images_dir = images_dir;
-    config.image_import_dir = args.image_import_dir;
-    let registries = RegistriesFile::new(args.private_registry, args.disable_default_registry_endpoint);
-    config.registries_file = Some(Arc::new(registries));
-    config.data_dir = args.data_dir;
-    config.cgroup_parent = args.cgroup_parent;
-    config.resolv_conf = args.resolv_conf;
-    config.pod_manifest_path = args.pod_manifest_path;
-    config.has_ingress_access_log = args.ingress_access_log;
-    config.host_firewall = match (args.supervised, args.no_firewall_rules) {
-        (true, _) => HostFirewall::Ignore,
-        (false, true) => HostFirewall::Close,
-        (false, false) => HostFirewall::Open,
-    };
-    config.system_log_dir = (!args.supervised).then(|| PathBuf::from("/var/log"));
-    config.cpu_millis = args.cpu_millis.and_then(|millis| i64::try_from(millis).ok());
-    config.memory_bytes = args.memory_bytes.and_then(|bytes| i64::try_from(bytes).ok());
-    config
+    let mut registries = RegistryOptions::default();
+    registries.mirrors.extend(args.join.iter().map(mirror));
+    let registries_file = RegistriesFile::new(args.private_registry, args.disable_default_registry_endpoint);
+
+    let mut trusted_proxies = Default::default();
+    args.proxies.apply(&mut trusted_proxies);
+
+    Config {
+        node_name,
+        node_ips,
+        certificates: Certificates::Managed(Arc::new(identity)),
+        network: args.networks.settings(),
+        cluster_dns: None,
+        data_dir: args.data_dir,
+        images_dir,
+        cgroup_parent: args.cgroup_parent,
+        streaming_address: Config::DEFAULT_STREAMING_ADDRESS,
+        cluster_domain: args.networks.cluster_domain,
+        resolv_conf: args.resolv_conf,
+        dns_upstreams: Vec::new(),
+        cpu_millis: args.cpu_millis.and_then(|millis| i64::try_from(millis).ok()),
+        memory_bytes: args.memory_bytes.and_then(|bytes| i64::try_from(bytes).ok()),
+        ephemeral_storage_bytes: None,
+        pods_max: args.node.max_pods,
+        reserves: args.node.reserves(),
+        registries,
+        registries_file: Some(Arc::new(registries_file)),
+        image_import_dir: args.image_import_dir,
+        heartbeat: Config::DEFAULT_HEARTBEAT,
+        labels: args.node.node_label.into_iter().collect(),
+        taints: args.node.node_taint,
+        version: trierarch_api::release::kubernetes_version(),
+        provider_id: None,
+        pod_manifest_path: args.pod_manifest_path,
+        system_log_dir: (!args.supervised).then(|| PathBuf::from("/var/log")),
+        has_ingress_access_log: args.ingress_access_log,
+        host_firewall: match (args.supervised, args.no_firewall_rules) {
+            (true, _) => HostFirewall::Ignore,
+            (false, true) => HostFirewall::Close,
+            (false, false) => HostFirewall::Open,
+        },
+        trusted_proxies,
+        on_restart_needed: Some(Arc::clone(on_restart_needed)),
+    }
 }
 
 async fn wait_for_sigterm() {

@@ -134,7 +134,7 @@ impl IngressSync {
         gateways.add_to(&mut compiled.table, &compiled.gateway_backends, frontends);
         self.add_node_settings(&mut compiled.table);
         let mut extensions = std::mem::take(&mut compiled.extensions);
-        extensions.trusted_proxies = context.extras.trusted_proxies.clone();
+        extensions.trusted_proxies = context.options.trusted_proxies.clone();
         extensions.secondary_address = families.get(1).map(|family| family.unspecified());
         let outcome = self.send_if_changed(&compiled.table, extensions).await;
         context.problems.set(Problem::ProxyFailed, outcome.closed.clone());
