@@ -229,25 +229,26 @@ impl Backlog {
             let object_key = format!("{}/{}/{}", draft.namespace, draft.object["kind"], draft.object["name"]);
             by_object.entry(object_key).or_default().push((draft.key(), draft));
         }
-        let writes = by_object.into_values().map(|drafts| {
-            let mut object_events: WrittenEvents =
-                drafts.iter().filter_map(|(key, _)| seen.remove_entry(key)).collect();
-            async move {
-                for (key, draft) in drafts {
-                    let before = object_events.remove(&key);
-                    match write(&self.client, &self.node, draft, before).await {
-                        Ok(written) => {
-                            object_events.insert(key, written);
-                            reporter.succeeded();
-                        }
-                        Err(error) => reporter.note_error(&error),
+
+        // Each write is recorded at once, so that a crash in the middle of a batch forgets no Event that was confirmed.
+        let series = &parking_lot::Mutex::new(&mut *seen);
+        let writes = by_object.into_values().map(|drafts| async move {
+            for (key, draft) in drafts {
+                let before = series.lock().get(&key).cloned();
+                match write(&self.client, &self.node, draft, before).await {
+                    Ok(written) => {
+                        series.lock().insert(key, written);
+                        reporter.succeeded();
+                    }
+                    Err(error) => {
+                        series.lock().remove(&key);
+                        reporter.note_error(&error);
                     }
                 }
-                object_events
             }
         });
-        let written = futures::future::join_all(writes).await;
-        seen.extend(written.into_iter().flatten());
+        futures::future::join_all(writes).await;
+
         if !deleted_prefixes.is_empty() {
             seen.retain(|key, _| !deleted_prefixes.iter().any(|prefix| key.starts_with(prefix)));
         }
@@ -305,7 +306,13 @@ mod tests {
         let (sender, mut methods) = mpsc::unbounded_channel();
         let client = crate::kubelet::tests::fake_api(move |request| {
             sender.send(request.method().clone()).unwrap();
-            async { json!({}) }
+            let hangs = request.method() == http::Method::PATCH;
+            async move {
+                if hangs {
+                    std::future::pending::<()>().await;
+                }
+                json!({})
+            }
         })
         .await;
         let (recorder, backlog) = Recorder::with_backlog(client, "n1".to_owned());
@@ -315,6 +322,9 @@ mod tests {
         recorder.node("n1", false, "Tested", "once more");
         assert_eq!(methods.recv().await, Some(http::Method::POST));
         assert_eq!(backlog.written.lock().await.len(), 1);
+
+        recorder.node("n1", false, "Tested", "once more");
+        assert_eq!(methods.recv().await, Some(http::Method::PATCH));
 
         assert!(components.crash("events"));
         recorder.node("n1", false, "Tested", "once more");
