@@ -39,7 +39,7 @@ static GAUGES: [&Gauge; 7] = [
     &FORWARDED_CONNECTIONS,
 ];
 
-/// The runtime of the kubelet's thread, whose tasks count with those of the main thread.
+/// The runtime of the thread `pods`, whose tasks count with those of the main thread.
 static KUBELET_RUNTIME: Mutex<Option<Handle>> = Mutex::new(None);
 
 impl Gauge {

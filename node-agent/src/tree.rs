@@ -77,14 +77,14 @@ fn presence(inputs: &Inputs) -> Vec<Child> {
     let Inputs { context, pods, .. } = inputs;
     let node = &context.node;
     let lease = inputs.lease.clone();
-    let lease_thread = move || vec![Child::new::<lease::Lease>("lease", lease.clone())];
+    let lease_thread = move || vec![Child::new::<lease::Lease>("lease", lease.clone()).restart_promptly()];
     vec![
         Child::new::<events::EventWriter>("events", inputs.backlog.clone()),
         Child::new::<registration::Registration>(REGISTRATION, registration::Input::new(node.clone())),
         Child::thread("node-lease", lease_thread).after(REGISTRATION),
         Child::new::<status_writer::StatusWriter>("node-status", node.clone()).after(REGISTRATION),
-        Child::new::<streaming::acceptor::Acceptor>("streaming", inputs.streaming.clone()),
-        Child::new::<fence::peers::PeerMonitor>("failover-permit", node.clone()),
+        Child::new::<streaming::acceptor::Acceptor>("streaming", inputs.streaming.clone()).restart_promptly(),
+        Child::new::<fence::peers::PeerMonitor>("failover-permit", node.clone()).restart_promptly(),
         Child::new::<fence::upgrade::FencingUpgrade>("fencing-upgrade", (context.clone(), pods.clone())),
     ]
 }

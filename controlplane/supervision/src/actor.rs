@@ -1,23 +1,23 @@
 //! The actix actor that holds a [`Component`].
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::Poll;
 
 use actix::{Actor, AsyncContext as _, Handler};
-use futures::channel::mpsc::{self, UnboundedReceiver};
-use futures::future::LocalBoxFuture;
-use futures::lock::Mutex;
-use futures::stream::FuturesUnordered;
-use futures::{FutureExt as _, StreamExt as _};
+use futures::FutureExt as _;
+use futures::channel::mpsc;
+use futures::future::{LocalBoxFuture, OptionFuture};
+use futures::lock::{Mutex, MutexGuard};
 use tokio::sync::Semaphore;
 
 use crate::component::Component;
-use crate::context::{Context, Source};
+use crate::context::Context;
 use crate::failure::Failure;
-use crate::mailbox::{Envelope, Mailbox};
+use crate::mailbox::{Envelope, Mailbox, Origin, Payload, unpack};
 use crate::scope::Scope;
+use crate::sources::{self, Sources};
 
 /// An actor that has been created. Its supervisor polls it, in order to catch its panics.
 pub(crate) struct Instance {
@@ -28,60 +28,109 @@ pub(crate) struct Instance {
     pub(crate) stop: Option<LocalBoxFuture<'static, ()>>,
 }
 
-struct ComponentActor<C: Component> {
-    /// The lock is never contended. It lends the state to a handler, and gets it back if the handler is cancelled.
-    state: Rc<Mutex<Option<C>>>,
-    context: Rc<Context<C::Message>>,
+struct ComponentActor(Rc<dyn Behaviour>);
+
+/// A component without its type.
+trait Behaviour {
+    fn start(self: Rc<Self>) -> LocalBoxFuture<'static, ()>;
+    fn handle(self: Rc<Self>, message: Payload, origin: Origin) -> LocalBoxFuture<'static, ()>;
+    fn stop(self: Rc<Self>) -> LocalBoxFuture<'static, ()>;
 }
 
-impl<C: Component> Actor for ComponentActor<C> {
+struct Typed<C: Component> {
+    input: Cell<Option<C::Input>>,
+    /// The lock is never contended. It lends the state to a handler, and gets it back if the handler is cancelled.
+    state: Mutex<Option<C>>,
+    context: Context<C::Message>,
+}
+
+impl Actor for ComponentActor {
     type Context = actix::Context<Self>;
 }
 
-impl<C: Component> Handler<Envelope<C::Message>> for ComponentActor<C> {
+impl Handler<Envelope> for ComponentActor {
     type Result = ();
 
-    fn handle(&mut self, envelope: Envelope<C::Message>, actor: &mut Self::Context) {
-        if !self.context.accept(&envelope.message, &envelope.origin) {
-            return;
-        }
+    fn handle(&mut self, envelope: Envelope, actor: &mut Self::Context) {
+        let handling = Rc::clone(&self.0).handle(envelope.message, envelope.origin);
+        actor.wait(actix::fut::wrap_future(handling));
+    }
+}
 
-        let message = envelope.message;
-        let state = Rc::clone(&self.state);
-        let context = Rc::clone(&self.context);
-        let handling = async move {
-            let _working = context.working(C::TIME_LIMIT);
-            if let Some(component) = state.lock().await.as_mut() {
-                component.handle(message, &context).await;
+impl<C: Component> Behaviour for Typed<C> {
+    fn start(self: Rc<Self>) -> LocalBoxFuture<'static, ()> {
+        Box::pin(async move {
+            let input = self.input.take().expect("a run starts once");
+            match C::start(input, &self.context).await {
+                Ok(component) => {
+                    *self.state() = Some(component);
+                    self.context.mark_started();
+                }
+                Err(error) => self.context.fail(Failure::from_error(&*error)),
             }
-        };
-        actor.wait(actix::fut::wrap_future(handling.boxed_local()));
+        })
+    }
+
+    fn handle(self: Rc<Self>, message: Payload, origin: Origin) -> LocalBoxFuture<'static, ()> {
+        Box::pin(async move {
+            let message = unpack(message);
+            if !self.context.has_failed()
+                && self.context.accept(&message, &origin)
+                && let Some(component) = self.state().as_mut()
+            {
+                let _working = self.context.working(C::TIME_LIMIT);
+                component.handle(message, &self.context).await;
+            }
+        })
+    }
+
+    fn stop(self: Rc<Self>) -> LocalBoxFuture<'static, ()> {
+        let component = self.state().take();
+        OptionFuture::from(component.map(C::stop)).map(drop).boxed_local()
+    }
+}
+
+impl<C: Component> Typed<C> {
+    fn state(&self) -> MutexGuard<'_, Option<C>> {
+        self.state.try_lock().expect("a component does one thing at a time")
     }
 }
 
 impl Instance {
-    pub(crate) fn of_component<C: Component>(input: C::Input, scope: &Scope) -> Self {
-        let mut actor = actix::Context::<ComponentActor<C>>::new();
+    pub(crate) fn of_component<C: Component>(input: &C::Input, scope: &Scope) -> Self {
+        Self::with_mailbox(C::MAILBOX_CAPACITY, scope, &|sources| {
+            Rc::new(Typed::<C> {
+                input: Cell::new(Some(input.clone())),
+                state: Mutex::new(None),
+                context: Context::new(scope.clone(), sources, C::TIME_LIMIT),
+            })
+        })
+    }
+
+    fn with_mailbox(capacity: usize, scope: &Scope, create: &dyn Fn(Sources) -> Rc<dyn Behaviour>) -> Self {
+        let mut actor = actix::Context::<ComponentActor>::new();
         // With one more than the slots, actix never suspends a sender that has a slot.
-        actor.set_mailbox_capacity(C::MAILBOX_CAPACITY + 1);
-        let slots = Arc::new(Semaphore::new(C::MAILBOX_CAPACITY));
-        let mailbox = Mailbox {
+        actor.set_mailbox_capacity(capacity + 1);
+        let slots = Arc::new(Semaphore::new(capacity));
+        let mailbox = Arc::new(Mailbox {
             recipient: actor.address().recipient(),
             slots: Arc::clone(&slots),
-        };
-        scope.measure_queue(move || C::MAILBOX_CAPACITY - slots.available_permits());
+        });
+        scope.measure_queue(move || capacity - slots.available_permits());
 
-        let (sources, new_sources) = mpsc::unbounded();
-        let context = Rc::new(Context::new(scope.clone(), mailbox, sources, C::TIME_LIMIT));
-        let state = Rc::new(Mutex::new(None));
-        let starting = start::<C>(input, Rc::clone(&state), Rc::clone(&context));
-        actor.wait(actix::fut::wrap_future(starting.boxed_local()));
+        let (added, new_sources) = mpsc::unbounded();
+        let handled = Rc::default();
+        let component = create(Sources {
+            mailbox,
+            added,
+            handled,
+        });
+        actor.wait(actix::fut::wrap_future(Rc::clone(&component).start()));
 
-        let stop = stop(Rc::clone(&state)).boxed_local();
-        let actor = actor.into_future(ComponentActor { state, context });
+        let actor = actor.into_future(ComponentActor(Rc::clone(&component)));
         Self {
-            run: with_sources(actor.boxed_local(), new_sources),
-            stop: Some(stop),
+            run: sources::run_beside(actor.boxed_local(), new_sources),
+            stop: Some(Box::pin(async { component.stop().await })),
         }
     }
 
@@ -108,37 +157,4 @@ impl Instance {
             stop: None,
         }
     }
-}
-
-async fn start<C: Component>(input: C::Input, state: Rc<Mutex<Option<C>>>, context: Rc<Context<C::Message>>) {
-    match C::start(input, &context).await {
-        Ok(component) => {
-            *state.lock().await = Some(component);
-            context.mark_started();
-        }
-        Err(error) => context.fail(Failure::from_error(&*error)),
-    }
-}
-
-async fn stop<C: Component>(state: Rc<Mutex<Option<C>>>) {
-    let stopping = state.lock().await.take().map(|component| Box::pin(component.stop()));
-    if let Some(stopping) = stopping {
-        stopping.await;
-    }
-}
-
-/// Polls the sources beside the actor. As the actor's own futures, they would be suspended while a handler waits.
-fn with_sources(
-    mut actor: LocalBoxFuture<'static, ()>,
-    mut new_sources: UnboundedReceiver<Source>,
-) -> LocalBoxFuture<'static, ()> {
-    let mut sources = FuturesUnordered::new();
-    let run = poll_fn(move |task| {
-        while let Poll::Ready(Some(source)) = new_sources.poll_next_unpin(task) {
-            sources.push(source);
-        }
-        while let Poll::Ready(Some(_)) = sources.poll_next_unpin(task) {}
-        actor.poll_unpin(task)
-    });
-    run.boxed_local()
 }

@@ -1,5 +1,7 @@
 //! The declaration of one component in a tree.
 
+use std::time::Duration;
+
 use actix::Actor;
 
 use crate::actor::Instance;
@@ -17,6 +19,7 @@ pub struct Child {
     pub(crate) after: Vec<&'static str>,
     pub(crate) on_failure: OnFailure,
     pub(crate) is_serving: bool,
+    pub(crate) backoff_max: Duration,
 }
 
 pub(crate) enum Body {
@@ -40,7 +43,7 @@ pub enum OnFailure {
 impl Child {
     /// Declares a component. Its `name` must be unique in the process.
     pub fn new<C: Component>(name: &'static str, input: C::Input) -> Self {
-        let factory = move |scope: &Scope| Instance::of_component::<C>(input.clone(), scope);
+        let factory = move |scope: &Scope| Instance::of_component::<C>(&input, scope);
         Self::with_body(name, Body::Actor(Box::new(factory)))
     }
 
@@ -83,6 +86,12 @@ impl Child {
         self
     }
 
+    /// Keeps the backoff short, for a component whose silence other machines would take for a lost node.
+    pub fn restart_promptly(mut self) -> Self {
+        self.backoff_max = Duration::from_millis(400);
+        self
+    }
+
     fn with_body(name: &'static str, body: Body) -> Self {
         Self {
             name,
@@ -90,6 +99,7 @@ impl Child {
             after: Vec::new(),
             on_failure: OnFailure::default(),
             is_serving: false,
+            backoff_max: Duration::MAX,
         }
     }
 }

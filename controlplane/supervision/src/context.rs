@@ -1,24 +1,20 @@
 //! Timers, jobs and subscriptions, which send a component its messages.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::mem::{Discriminant, discriminant};
 use std::ops::Deref;
-use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::channel::mpsc::UnboundedSender;
-use futures::future::{AbortHandle, Abortable, LocalBoxFuture};
+use futures::future::AbortHandle;
 use futures::stream::{self, LocalBoxStream};
 use futures::{FutureExt as _, Stream, StreamExt as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use crate::mailbox::{Address, Mailbox, Origin};
+use crate::mailbox::{Address, Origin, Payload};
 use crate::scope::Scope;
-
-/// A future that sends messages to a component.
-pub(crate) type Source = Abortable<LocalBoxFuture<'static, ()>>;
+use crate::sources::{Delivery, Sources};
 
 /// What a component uses to get messages. It also has the methods of [`Scope`] and [`Reporter`](crate::Reporter).
 ///
@@ -29,17 +25,14 @@ pub(crate) type Source = Abortable<LocalBoxFuture<'static, ()>>;
 /// signals of one enum variant wait, only the first is handled.
 pub struct Context<M: Send> {
     scope: Scope,
-    mailbox: Arc<Mailbox<M>>,
-    sources: UnboundedSender<Source>,
+    sources: Sources,
     time_limit: Duration,
-    /// The number of messages that the component has begun to handle.
-    handled: Rc<Cell<u64>>,
     variants: RefCell<Vec<Variant<M>>>,
 }
 
 struct Variant<M> {
     id: Discriminant<M>,
-    /// The value of `handled` after the latest message of this variant was taken.
+    /// The value of [`Sources::handled`] after the latest message of this variant was taken.
     handled: u64,
     timer: Option<Job>,
 }
@@ -47,12 +40,6 @@ struct Variant<M> {
 /// A job, timer or subscription. It continues if this handle is dropped.
 #[derive(Clone, Debug)]
 pub struct Job(AbortHandle);
-
-#[derive(Clone, Copy, PartialEq)]
-enum Delivery {
-    Each,
-    Signal,
-}
 
 impl Job {
     /// Cancels the work, and its message if that already waits in the mailbox. The future is dropped when the component
@@ -63,13 +50,11 @@ impl Job {
 }
 
 impl<M: Send + 'static> Context<M> {
-    pub(crate) fn new(scope: Scope, mailbox: Mailbox<M>, sources: UnboundedSender<Source>, limit: Duration) -> Self {
+    pub(crate) fn new(scope: Scope, sources: Sources, time_limit: Duration) -> Self {
         Self {
             scope,
-            mailbox: Arc::new(mailbox),
             sources,
-            time_limit: limit,
-            handled: Rc::default(),
+            time_limit,
             variants: RefCell::default(),
         }
     }
@@ -81,7 +66,7 @@ impl<M: Send + 'static> Context<M> {
 
     /// Makes `address` lead to this component.
     pub fn bind(&self, address: &Address<M>) {
-        address.0.send_replace(Some(Arc::clone(&self.mailbox)));
+        address.0.send_replace(Some(Arc::clone(&self.sources.mailbox)));
     }
 
     /// Starts a job, whose result arrives as a message. The component's time limit applies to it.
@@ -92,17 +77,17 @@ impl<M: Send + 'static> Context<M> {
 
     /// Sends the result of `event`, which may take any time.
     pub fn wait_for(&self, event: impl Future<Output = M> + 'static) -> Job {
-        self.add(stream::once(event.boxed_local()).boxed_local(), Delivery::Each)
+        self.add(stream::once(event.boxed_local()), Delivery::Each)
     }
 
     /// Sends each item of a stream. The next item is read once the component has taken the previous one.
     pub fn forward(&self, messages: impl Stream<Item = M> + 'static) -> Job {
-        self.add(messages.boxed_local(), Delivery::Each)
+        self.add(messages, Delivery::Each)
     }
 
     /// Sends each item of a stream as a signal.
     pub fn subscribe(&self, signals: impl Stream<Item = M> + 'static) -> Job {
-        self.add(signals.boxed_local(), Delivery::Signal)
+        self.add(signals, Delivery::Signal)
     }
 
     /// Sends a signal whenever `receiver` has a value that it has not seen, until its senders are dropped.
@@ -145,25 +130,9 @@ impl<M: Send + 'static> Context<M> {
         self.variant(id, |variant| variant.timer = Some(timer));
     }
 
-    fn add(&self, mut messages: LocalBoxStream<'static, M>, delivery: Delivery) -> Job {
-        let (job, registration) = AbortHandle::new_pair();
-        let mailbox = Arc::clone(&self.mailbox);
-        let handled = Rc::clone(&self.handled);
-        let sender = job.clone();
-        let source = async move {
-            while let Some(message) = messages.next().await {
-                let origin = Origin {
-                    job: Some(sender.clone()),
-                    raised_after: (delivery == Delivery::Signal).then(|| handled.get()),
-                };
-                mailbox.deliver(message, origin).await;
-            }
-        };
-
-        let _has_ended = self
-            .sources
-            .unbounded_send(Abortable::new(source.boxed_local(), registration));
-        Job(job)
+    fn add(&self, messages: impl Stream<Item = M> + 'static, delivery: Delivery) -> Job {
+        let payloads = messages.map(|message| Box::new(message) as Payload);
+        Job(self.sources.add(payloads.boxed_local(), delivery))
     }
 
     /// Returns whether the component should handle a message that it has taken from its mailbox.
@@ -175,8 +144,8 @@ impl<M: Send + 'static> Context<M> {
                 return false;
             }
 
-            variant.handled = self.handled.get() + 1;
-            self.handled.set(variant.handled);
+            variant.handled = self.sources.handled.get() + 1;
+            self.sources.handled.set(variant.handled);
             true
         })
     }

@@ -17,6 +17,7 @@ mod record;
 mod registry;
 mod reporter;
 mod scope;
+mod sources;
 mod status;
 mod supervisor;
 #[cfg(test)]

@@ -16,8 +16,9 @@ const BACKOFF_MAX: Duration = Duration::from_secs(10);
 const STABLE_RUN: Duration = Duration::from_secs(600);
 /// A component is failing after this many crashes, or errors, in a row.
 const FAILURES_IN_A_ROW: u32 = 3;
-/// How long a component that kept crashing must run, at least, to be healthy again.
+/// How long a component that kept crashing must run to be healthy again.
 const RECOVERY_MIN: Duration = Duration::from_secs(10);
+const RECOVERY_MAX: Duration = Duration::from_secs(75);
 /// Errors must last this long to count, so that an election or a restart of a master does not.
 const ERRORS_MIN: Duration = Duration::from_secs(120);
 
@@ -110,7 +111,7 @@ impl Record {
 
     fn keeps_crashing(&self, now: Duration) -> bool {
         // A component that crashes at each tick of a slow timer must not look healthy between the ticks.
-        let recovery = RECOVERY_MIN.max(self.previous_run * 2);
+        let recovery = (self.previous_run * 2).clamp(RECOVERY_MIN, RECOVERY_MAX);
         let has_recovered = self.phase != State::Restarting && now.saturating_sub(self.started_at) >= recovery;
         self.crashes_in_a_row >= FAILURES_IN_A_ROW && !has_recovered
     }

@@ -60,6 +60,10 @@ impl Scope {
         let _only_the_first_is_the_cause = self.0.failure.set(failure);
     }
 
+    pub(crate) fn has_failed(&self) -> bool {
+        self.0.failure.initialized()
+    }
+
     pub(crate) fn mark_started(&self) {
         self.update(|record, _| record.running());
         self.0.has_started.send_replace(true);

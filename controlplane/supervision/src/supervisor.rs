@@ -27,6 +27,7 @@ const HOLD_TIME_MAX: Duration = Duration::from_secs(60);
 pub(crate) struct Supervisor {
     pub(crate) name: &'static str,
     pub(crate) on_failure: OnFailure,
+    pub(crate) backoff_max: Duration,
     pub(crate) parent: Option<Scope>,
     pub(crate) registration: Registration,
     /// Whether each of the components that must start first has started.
@@ -38,7 +39,8 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     /// Runs the component until it is asked to stop.
     pub(crate) async fn supervise(self, mut factory: Factory) {
-        let span = tracing::info_span!(parent: None, "component", actor = self.name);
+        // At this level, the span names the component under every log filter.
+        let span = tracing::error_span!(parent: None, "component", actor = self.name);
         while !self.stop.is_cancelled() {
             let scope = self.begin_run();
             let run = self.run(&mut factory, &scope).instrument(span.clone());
@@ -119,7 +121,7 @@ impl Supervisor {
             return std::future::pending().await;
         }
 
-        tokio::time::sleep(backoff).await;
+        tokio::time::sleep(backoff.min(self.backoff_max)).await;
         failed.0.holds.close();
         if tokio::time::timeout(HOLD_TIME_MAX, failed.0.holds.wait())
             .await

@@ -247,6 +247,13 @@ async fn a_timer_is_replaced_or_cancelled_even_after_it_has_fired() {
 }
 
 #[actix::test]
+async fn a_prompt_restart_has_a_short_backoff() {
+    let (components, _tree, a) = start(|a| vec![a.named("broken").child().restart_promptly()]);
+    a.log_after(Duration::from_secs(10)).await;
+    assert_eq!(components.list()[0].restarts, 27);
+}
+
+#[actix::test]
 async fn a_restart_waits_for_work_that_cannot_be_cancelled() {
     let (_components, _tree, a) = start(|a| vec![a.child()]);
     let (sender, hold) = oneshot::channel();

@@ -116,6 +116,7 @@ fn start_one(
     let supervisor = Supervisor {
         name,
         on_failure: child.on_failure,
+        backoff_max: child.backoff_max,
         parent: parent.cloned(),
         registration: components.register(declared_status(&child, parent)),
         earlier,

@@ -93,9 +93,15 @@ fn reports_failures(cluster: &Cluster) -> Result<()> {
 
     let node = format!("/api/v1/nodes/{NODE}");
     let node_metrics = format!("{node}/proxy/metrics");
-    for (machine, name, status, metrics) in [
-        (leader.as_str(), "certificate-renewal", "/readyz?verbose", "/metrics"),
-        (NODE, "class-shares", node.as_str(), node_metrics.as_str()),
+    for (machine, name, status, metrics, subject) in [
+        (
+            leader.as_str(),
+            "certificate-renewal",
+            "/readyz?verbose",
+            "/metrics",
+            "-A",
+        ),
+        (NODE, "class-shares", node.as_str(), node_metrics.as_str(), "node/n1"),
     ] {
         let expect = |wanted: &str, read: &dyn Fn() -> Result<String>| {
             wait(&format!("the report of {name}"), || {
@@ -112,7 +118,7 @@ fn reports_failures(cluster: &Cluster) -> Result<()> {
             &|| get(metrics),
         )?;
         expect(name, &|| diagnose(&["health"]))?;
-        expect(name, &|| diagnose(&["why", "-A"]))?;
+        expect(name, &|| diagnose(&["why", subject]))?;
     }
 
     wait("the recovery", || {
