@@ -28,7 +28,7 @@ struct Entry {
     reporter: Reporter,
     /// More than one exists only while a tree that is stopping overlaps with its successor.
     registrations: usize,
-    /// Setting this ends the current run.
+    /// Setting this ends the current run, or during a backoff the next one.
     failure: Arc<SetOnce<Failure>>,
 }
 
@@ -137,8 +137,8 @@ fn append_children(entries: &[Entry], parent: Option<&str>, list: &mut Vec<Compo
 }
 
 impl Registration {
-    /// Returns the cell for the failure of a new run.
-    pub(crate) fn begin_run(&self) -> Arc<SetOnce<Failure>> {
+    /// Returns the cell for the failure of the next run.
+    pub(crate) fn expect_run(&self) -> Arc<SetOnce<Failure>> {
         let failure = Arc::default();
         self.components.0.entries.lock()[self.index].failure = Arc::clone(&failure);
         failure

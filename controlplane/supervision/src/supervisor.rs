@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use futures::future::LocalBoxFuture;
-use tokio::sync::watch;
+use tokio::sync::{SetOnce, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::Instrument as _;
 
@@ -41,27 +41,29 @@ impl Supervisor {
     pub(crate) async fn supervise(self, mut factory: Factory) {
         // At this level, the span names the component under every log filter.
         let span = tracing::error_span!(parent: None, "component", actor = self.name);
+        let mut failure = self.registration.expect_run();
         while !self.stop.is_cancelled() {
-            let scope = self.begin_run();
+            let scope = self.begin_run(failure);
             let run = self.run(&mut factory, &scope).instrument(span.clone());
             let Some(backoff) = CURRENT.scope(scope.clone(), run).await else {
                 break;
             };
 
+            failure = self.registration.expect_run();
             let waiting = Box::pin(self.wait_for_restart(&scope, backoff));
             self.stop.run_until_cancelled(waiting).await;
         }
         self.registration.reporter.stopped();
     }
 
-    fn begin_run(&self) -> Scope {
+    fn begin_run(&self, failure: Arc<SetOnce<Failure>>) -> Scope {
         self.registration.reporter.update(Record::starting);
         Scope(Arc::new(Run {
             name: self.name,
             parent: self.parent.clone(),
             components: self.registration.components.clone(),
             reporter: self.registration.reporter.clone(),
-            failure: self.registration.begin_run(),
+            failure,
             has_started: self.has_started.clone(),
             ..Run::default()
         }))

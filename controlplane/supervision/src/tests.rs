@@ -247,6 +247,19 @@ async fn a_timer_is_replaced_or_cancelled_even_after_it_has_fired() {
 }
 
 #[actix::test]
+async fn a_crash_during_the_backoff_ends_the_next_run() {
+    let (components, tree, a) = start(|a| vec![a.child()]);
+    tree.started().await;
+    components.crash("a");
+    a.log_after(Duration::from_millis(10)).await;
+    assert_eq!(components.list()[0].state, State::Restarting);
+
+    components.crash("a");
+    assert_eq!(a.log_after(HOUR).await, "+a");
+    assert_eq!(components.list()[0].restarts, 2);
+}
+
+#[actix::test]
 async fn a_prompt_restart_has_a_short_backoff() {
     let (components, _tree, a) = start(|a| vec![a.named("broken").child().restart_promptly()]);
     a.log_after(Duration::from_secs(10)).await;

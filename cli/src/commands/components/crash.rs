@@ -15,7 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Arguments of `components crash`.
 #[derive(clap::Args, Debug)]
 pub struct Args {
-    /// Master or node; write master/NAME or node/NAME if the host is both
+    /// Master or node; write master/MACHINE or node/MACHINE if the host is both
     pub machine: String,
     /// Name of the component; the crash of a vital one ends its process
     pub name: String,

@@ -19,12 +19,13 @@ pub fn render(reports: &[Report], now: Timestamp) -> String {
 
         for component in &report.components {
             let indent = "  ".repeat(depth(&report.components, component));
+            let mark = if component.vital { " (vital)" } else { "" };
             let success = component.last_success.map(ago);
             let error = component.last_error.as_ref();
             let error = error.map(|error| format!("{}: {}", ago(error.time), error.message));
             text.push_str(&row([
                 &machine,
-                &format!("{indent}{}", component.name),
+                &format!("{indent}{}{mark}", component.name),
                 &component.state.to_string(),
                 &component.restarts.to_string(),
                 &component.queue_length.to_string(),

@@ -36,6 +36,8 @@ const IN_FLIGHT_MAX: usize = 32;
 const FULL_PASS_IN_FLIGHT_MAX: usize = 16;
 /// How long a controller reconciles before it yields the thread to the dispatcher and the other controllers.
 const TIME_SLICE: Duration = Duration::from_millis(5);
+/// A controller counts as stalled if one plan takes longer. A plan may have hundreds of writes through slow webhooks.
+const PLAN_TIME_LIMIT: Duration = Duration::from_secs(1800);
 
 /// Sent once by each job that the controller has started.
 #[derive(Message)]
@@ -232,7 +234,9 @@ impl Runner {
         let cluster = Arc::clone(&self.shared.cluster);
         let recorder = self.recorder.clone();
         let work = spawn_holding_restart(async move { perform(&cluster, &recorder, plan).await });
+        let working = self.scope.working(PLAN_TIME_LIMIT);
         ctx.spawn(work.into_actor(self).map(move |outcome, runner, ctx| {
+            drop(working);
             *runner.in_flight_for(cause) -= 1;
             if cause == Cause::FullPass {
                 runner.shared.full_pass.send_replace(());

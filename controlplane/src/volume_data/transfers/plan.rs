@@ -452,9 +452,10 @@ impl Group<'_> {
                 Ok(annotate(&member.volume, &transfer).into())
             }
             // The copy would start again from the beginning, with the pods stopped.
-            _ if is_held && self.is_move() => {
-                Err("the leader changed while the pods were being stopped: try again".to_owned())
-            }
+            _ if is_held && self.is_move() => Err(
+                "the leader changed or its controller restarted while the pods were being stopped: try again"
+                    .to_owned(),
+            ),
             _ => Ok(Step::Run(Work::Copy, Box::new(self.job()))),
         }
     }

@@ -85,7 +85,7 @@ fn cells(component: &ComponentStatus, depth: usize, now: Timestamp) -> Markup {
         Tone::of_status(&state)
     };
     html! {
-        td { (indent) (component.name) @if component.vital { " " small { "vital" } } }
+        td.wrap { (indent) (component.name) @if component.vital { " " small { "vital" } } }
         td { (parts::badge(tone, &state)) }
         td { (component.restarts) }
         td { (component.queue_length) }
