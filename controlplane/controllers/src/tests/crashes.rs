@@ -66,7 +66,10 @@ struct Fixture {
 
 impl Fixture {
     async fn start() -> Self {
-        let cluster = FakeCluster::new();
+        Self::start_in(FakeCluster::new()).await
+    }
+
+    async fn start_in(cluster: Arc<FakeCluster>) -> Self {
         let creates = Arc::<AtomicUsize>::default();
         let counter = Arc::clone(&creates);
         let factory = Factory::new(move || Accounts {
@@ -131,12 +134,11 @@ async fn a_change_during_the_restart_of_any_component_is_reconciled_once() {
 #[actix::test]
 async fn a_write_in_flight_at_a_crash_completes_and_is_not_planned_again() {
     for name in [NAME, "controllers"] {
-        let fixture = Fixture::start().await;
+        let cluster = FakeCluster::new();
+        cluster.add(json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "slow"}}));
         // The retries take far longer than the backoff of the restart.
-        fixture
-            .cluster
-            .refuse_creates((0..10).map(|_| ApiError::unavailable("not now")).collect());
-        fixture.add("slow");
+        cluster.refuse_creates((0..10).map(|_| ApiError::unavailable("not now")).collect());
+        let fixture = Fixture::start_in(cluster).await;
         until(|| fixture.creates.load(Ordering::SeqCst) == 1).await;
 
         fixture.crash(name).await;
