@@ -72,7 +72,7 @@ fn paths(code: &str) -> Vec<String> {
         let path = format!("{}{word}", prefixes.last().map_or("", String::as_str));
         if piece.ends_with("::{") {
             prefixes.push(path);
-        } else if !word.is_empty() && previous != "as" {
+        } else if !matches!(word, "" | "as") && previous != "as" {
             paths.push(path);
         }
 
