@@ -6,7 +6,7 @@ use parking_lot::Mutex;
 use tokio::sync::broadcast;
 use trierarch_runtime::{Runtime, RuntimeEvent};
 
-/// A receiver that falls further behind is told so, and then checks all sandboxes.
+/// A receiver that falls further behind gets a lag error, and then checks all sandboxes.
 const CAPACITY: usize = 64;
 
 /// The IDs of the sandboxes that were lost, or in which a container has exited.

@@ -44,7 +44,7 @@ pub(crate) struct NodeMonitor {
     evictions_stop: EvictionsStop,
     /// When all nodes were last found silent together.
     blackout_at: Option<Timestamp>,
-    /// When the controller resumed after a crash, during which nobody recorded the renewals of Leases.
+    /// When the controller resumed after a crash, during which Lease renewals were not recorded.
     resumed_at: Option<Timestamp>,
 }
 

@@ -27,7 +27,7 @@ impl Reporter {
         self.0.send_modify(|update| update.warnings.push(warning));
     }
 
-    /// Returns whether nobody receives the reports any more.
+    /// Returns whether the receiver of the reports has been dropped.
     pub(crate) fn is_cancelled(&self) -> bool {
         self.0.is_closed()
     }
