@@ -60,37 +60,31 @@ async fn another_snapshot_follows_if_the_log_exceeds_its_limit_during_a_snapshot
 #[tokio::test]
 async fn compactions_are_proposed_while_earlier_ones_are_uncommitted() {
     const WRITES: u64 = 3_000;
-    // Delayed responses must not cause an election.
+    const HISTORY_BYTES: usize = 900 << 10;
     let cluster = Cluster::start_with(3, |config| {
+        // Delayed responses must not cause an election.
         (config.election_min, config.election_max) = (TIMEOUT * 10, TIMEOUT * 20);
-        config.history_retention = Duration::from_secs(2);
+        config.history_bytes_max = HISTORY_BYTES as u64;
     })
     .await;
     let leader = cluster.leader().await;
     let store = cluster.store(leader);
-    let mut writes = tokio::task::JoinSet::new();
-    for number in 0..WRITES {
-        let store = store.clone();
-        writes.spawn(async move {
-            store
-                .txn(put(&format!("n/{number:04}"), "v"), TIMEOUT)
-                .await
-                .map(revision)
-        });
-    }
-    let revisions = writes
-        .join_all()
-        .await
-        .into_iter()
-        .collect::<Result<Vec<_>, _>>()
-        .unwrap();
-    let (last, last_log) = (revisions.into_iter().max().unwrap(), store.status().last_log);
+
+    let writes = (0..WRITES).map(|number| store.txn(put(&format!("n/{number:04}"), "v"), TIMEOUT));
+    let committed = futures::future::try_join_all(writes).await.unwrap();
+    let last = committed.into_iter().map(revision).max().unwrap();
+    assert!(store.core().shared.compacted() <= last - WRITES);
+
     // The delay is longer than it takes to propose three compactions.
     let slow = Fault {
-        delay_ms: Some(300),
+        delay_ms: Some(1_000),
         ..Fault::new(FaultKind::Delay, TIMEOUT)
     };
     store.begin_fault(slow, "a test").await.unwrap();
+
+    // This write makes all the others due at once, however long they took.
+    let large = put("large", &"x".repeat(HISTORY_BYTES));
+    store.txn(large, TIMEOUT).await.unwrap();
     until("three compactions are in flight at once", || {
         let status = store.status();
         let committed = status
@@ -99,7 +93,7 @@ async fn compactions_are_proposed_while_earlier_ones_are_uncommitted() {
             .filter(|(id, _)| **id != leader)
             .map(|(_, matched)| *matched)
             .max()?;
-        (status.last_log >= committed.max(last_log) + 3).then_some(())
+        (status.last_log >= committed + 3).then_some(())
     })
     .await;
     store.end_faults("a test");
