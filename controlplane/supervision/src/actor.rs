@@ -16,6 +16,7 @@ use crate::component::Component;
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::mailbox::{Envelope, Mailbox, Origin, Payload, unpack};
+use crate::record::DEFAULT_TIME_LIMIT;
 use crate::scope::Scope;
 use crate::sources::{self, Sources};
 
@@ -61,6 +62,7 @@ impl<C: Component> Behaviour for Typed<C> {
     fn start(self: Rc<Self>) -> LocalBoxFuture<'static, ()> {
         Box::pin(async move {
             let input = self.input.take().expect("a run starts once");
+            let _working = self.context.working(DEFAULT_TIME_LIMIT);
             match C::start(input, &self.context).await {
                 Ok(component) => {
                     *self.state() = Some(component);

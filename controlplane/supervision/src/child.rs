@@ -34,8 +34,6 @@ pub enum OnFailure {
     /// The component is restarted after a backoff.
     #[default]
     Restart,
-    /// Its parent fails too, and all children of that parent stop. Without a parent, the process ends.
-    FailParent,
     /// The process ends.
     EndProcess,
 }

@@ -21,8 +21,8 @@ pub trait Component: Sized + 'static {
     /// The time after which a handler or a job counts as stalled. It is reported, but not interrupted.
     const TIME_LIMIT: Duration = DEFAULT_TIME_LIMIT;
 
-    /// Builds the state from the input and from stored data, and sets up timers and subscriptions. It may wait without
-    /// a time limit, for example for a cache. Messages are handled once it has returned.
+    /// Builds the state from the input and from stored data, and sets up timers and subscriptions. It may wait, for
+    /// example for a cache, and counts as stalled after five minutes. Messages are handled once it has returned.
     fn start(input: Self::Input, context: &Context<Self::Message>) -> impl Future<Output = Result<Self, StartError>>;
 
     /// Handles one message. Work during which other messages must be handled belongs in [`Context::start`].

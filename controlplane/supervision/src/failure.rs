@@ -18,8 +18,6 @@ pub enum Failure {
     Error(String),
     #[error("crashed at an administrator's request")]
     Requested,
-    #[error("its part {name} failed: {failure}")]
-    Child { name: &'static str, failure: Box<Failure> },
 }
 
 impl Failure {

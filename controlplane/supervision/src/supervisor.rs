@@ -36,6 +36,12 @@ pub(crate) struct Supervisor {
     pub(crate) stop: CancellationToken,
 }
 
+/// The run that follows a failure.
+struct NextRun {
+    backoff: Duration,
+    failure: Arc<SetOnce<Failure>>,
+}
+
 impl Supervisor {
     /// Runs the component until it is asked to stop.
     pub(crate) async fn supervise(self, mut factory: Factory) {
@@ -45,12 +51,12 @@ impl Supervisor {
         while !self.stop.is_cancelled() {
             let scope = self.begin_run(failure);
             let run = self.run(&mut factory, &scope).instrument(span.clone());
-            let Some(backoff) = CURRENT.scope(scope.clone(), run).await else {
+            let Some(next) = CURRENT.scope(scope.clone(), run).await else {
                 break;
             };
 
-            failure = self.registration.expect_run();
-            let waiting = Box::pin(self.wait_for_restart(&scope, backoff));
+            failure = next.failure;
+            let waiting = Box::pin(self.wait_for_restart(&scope, next.backoff));
             self.stop.run_until_cancelled(waiting).await;
         }
         self.registration.reporter.stopped();
@@ -69,8 +75,8 @@ impl Supervisor {
         }))
     }
 
-    /// Runs the component once. Returns the backoff if it has failed, and `None` if it was asked to stop.
-    async fn run(&self, factory: &mut Factory, scope: &Scope) -> Option<Duration> {
+    /// Runs the component once. Returns `None` if it was asked to stop.
+    async fn run(&self, factory: &mut Factory, scope: &Scope) -> Option<NextRun> {
         let mut instance = None;
         let running = async {
             all_started(self.earlier.clone()).await;
@@ -85,7 +91,7 @@ impl Supervisor {
             failure = scope.0.failure.wait() => Some(failure.clone()),
             failure = running => Some(failure),
         };
-        let backoff = failure.map(|failure| self.report(failure));
+        let next = failure.map(|failure| self.report(failure));
 
         let (run, mut stop) = instance.map_or((None, None), |instance| (Some(instance.run), instance.stop));
         let _the_panic_hook_reports_it = catch(|| drop(run));
@@ -93,29 +99,31 @@ impl Supervisor {
         scope.0.subtrees.close();
         scope.0.subtrees.wait().await;
 
-        if let Some(stop) = stop.as_mut().filter(|_| backoff.is_none()) {
+        if let Some(stop) = stop.as_mut().filter(|_| next.is_none()) {
             until_failure(stop, scope).await;
         }
         let _the_panic_hook_reports_it = catch(|| drop(stop));
-        backoff
+        next
     }
 
-    /// Records a failure and passes it on as declared. Returns the backoff.
-    fn report(&self, failure: Failure) -> Duration {
+    /// Records a failure and passes it on as declared.
+    fn report(&self, failure: Failure) -> NextRun {
+        // A crash that is requested once this one is visible must reach the next run.
+        let next_failure = self.registration.expect_run();
+
         let name = self.name;
         let components = &self.registration.components;
         let backoff = self.registration.reporter.crashed(&failure);
         components.announce_crash();
 
-        match (self.on_failure, &self.parent) {
-            (OnFailure::Restart, _) => tracing::warn!(error = %failure, "Component failed and will be restarted"),
-            (OnFailure::FailParent, Some(parent)) => parent.fail(Failure::Child {
-                name,
-                failure: Box::new(failure),
-            }),
-            (OnFailure::FailParent | OnFailure::EndProcess, _) => components.end_process(Fatal { name, failure }),
+        match self.on_failure {
+            OnFailure::Restart => tracing::warn!(error = %failure, "Component failed and will be restarted"),
+            OnFailure::EndProcess => components.end_process(Fatal { name, failure }),
         }
-        backoff
+        NextRun {
+            backoff,
+            failure: next_failure,
+        }
     }
 
     async fn wait_for_restart(&self, failed: &Scope, backoff: Duration) {

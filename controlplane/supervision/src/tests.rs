@@ -170,17 +170,39 @@ async fn components_start_after_their_prerequisites_and_stop_in_reverse_even_whi
 }
 
 #[actix::test]
-async fn a_failure_can_restart_a_whole_group() {
-    let (components, _tree, a) = start(|a| {
+async fn a_group_restarts_with_its_children_and_loses_no_crash_while_they_stop() {
+    let (components, tree, a) = start(|a| {
         let a = a.clone();
-        let children = move || vec![a.child().on_failure(OnFailure::FailParent), a.named("b").child()];
-        vec![Child::group("group", children)]
+        vec![Child::group("group", move || vec![a.child(), a.named("b").child()])]
     });
-    a.run(|context| context.exit(&"lost")).await;
+    tree.started().await;
 
-    assert_eq!(a.log_after(HOUR).await, "+a +b -b +a +b");
-    assert_eq!(last_error(&components), "its part a failed: lost");
+    let mut crashes = components.crashes();
+    components.crash("group");
+    crashes.changed().await.unwrap();
+    components.crash("group");
+
+    assert_eq!(a.log_after(HOUR).await, "+a +b -b -a +a +b");
+    assert_eq!(components.list()[0].restarts, 2);
     assert_eq!(components.list()[2].parent.as_deref(), Some("group"));
+}
+
+#[actix::test]
+async fn a_component_is_stalled_while_its_start_hangs() {
+    let (components, _tree, a) = start(|a| {
+        let mut slow = a.clone();
+        slow.start_time = HOUR;
+        vec![slow.child()]
+    });
+
+    for (time, state) in [
+        (HOUR / 60, State::Starting),
+        (HOUR / 2, State::Stalled),
+        (HOUR, State::Running),
+    ] {
+        a.log_after(time).await;
+        assert_eq!(components.list()[0].state, state);
+    }
 }
 
 #[actix::test]

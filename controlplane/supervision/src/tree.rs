@@ -147,11 +147,7 @@ fn declared_status(child: &Child, parent: Option<&Scope>) -> ComponentStatus {
     ComponentStatus {
         name: child.name.to_owned(),
         parent: parent.map(|parent| parent.0.name.to_owned()),
-        vital: match child.on_failure {
-            OnFailure::Restart => false,
-            OnFailure::FailParent => parent.is_none(),
-            OnFailure::EndProcess => true,
-        },
+        vital: child.on_failure == OnFailure::EndProcess,
         serving: child.is_serving,
         ..ComponentStatus::default()
     }
