@@ -66,7 +66,10 @@ impl ClusterMasters {
             timeout: STATUS_TIMEOUT,
             ..config.clone()
         })?;
-        let status: Value = client.get("/raft/v1/status").await.context("no master is reachable")?;
+        let status: Value = match client.get("/raft/v1/status").await {
+            Err(error @ Error::Api(_)) => return Err(error).context("cannot list the masters"),
+            response => response.context("no master is reachable")?,
+        };
         let members = status["members"].as_array().into_iter().flatten();
         let master = |member: &Value| {
             Some(Master {
