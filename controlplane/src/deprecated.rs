@@ -8,8 +8,43 @@ pub(crate) mod bootstrap {
 }
 
 pub(crate) mod disaster {
+    use std::path::Path;
+
+    use trierarch_raft::backup::BackupHeader;
+
     #[deprecated = "renamed to `inspect`"]
     pub use crate::disaster::inspect as look;
+    use crate::disaster::{Identity, Restored, restore_with_network};
+
+    /// Restores a backup, and logs the objects that could not be restored.
+    ///
+    /// # Errors
+    /// Returns the errors of [`restore_with_network`].
+    pub fn restore(
+        file: &Path,
+        data_dir: &Path,
+        identity: &Identity,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> anyhow::Result<BackupHeader> {
+        let restored = restore_and_report(file, data_dir, identity, progress)?;
+        for key in &restored.lost {
+            tracing::warn!(kind = %key.resource, namespace = key.namespace, name = key.name, "Could not restore an encrypted object");
+        }
+        Ok(restored.header)
+    }
+
+    /// Like [`restore()`], but returns the objects that could not be restored instead of logging them.
+    ///
+    /// # Errors
+    /// Returns the errors of [`restore_with_network`].
+    pub fn restore_and_report(
+        file: &Path,
+        data_dir: &Path,
+        identity: &Identity,
+        progress: &mut dyn FnMut(u64, u64),
+    ) -> anyhow::Result<Restored> {
+        Ok(restore_with_network(file, data_dir, identity, progress)?.0)
+    }
 }
 
 pub(crate) mod endpoints {

@@ -43,39 +43,10 @@ pub struct Restored {
 }
 
 /// Restores a backup into `data_dir`, which becomes the data directory of the first master of a new cluster.
+/// Also returns the backup's network settings. Earlier releases stored none.
 ///
 /// # Errors
 /// Fails if the backup is invalid, the token does not decrypt its keys, or `data_dir` already contains a master.
-pub fn restore(
-    file: &Path,
-    data_dir: &Path,
-    identity: &Identity,
-    progress: &mut dyn FnMut(u64, u64),
-) -> anyhow::Result<BackupHeader> {
-    let restored = restore_and_report(file, data_dir, identity, progress)?;
-    for key in &restored.lost {
-        tracing::warn!(kind = %key.resource, namespace = key.namespace, name = key.name, "Could not restore an encrypted object");
-    }
-    Ok(restored.header)
-}
-
-/// Like [`restore()`], but returns the objects that could not be restored instead of logging them.
-///
-/// # Errors
-/// Returns the same errors as [`restore()`].
-pub fn restore_and_report(
-    file: &Path,
-    data_dir: &Path,
-    identity: &Identity,
-    progress: &mut dyn FnMut(u64, u64),
-) -> anyhow::Result<Restored> {
-    Ok(restore_with_network(file, data_dir, identity, progress)?.0)
-}
-
-/// Like [`restore_and_report`], and also returns the backup's network settings. Earlier releases stored none.
-///
-/// # Errors
-/// Returns the same errors as [`restore()`].
 pub fn restore_with_network(
     file: &Path,
     data_dir: &Path,

@@ -51,17 +51,10 @@ struct Written {
 
 /// Sends the plan's writes as server-side dry runs. The contents of a namespace are not checked, because they depend on
 /// the namespace and on each other.
+/// The server's warnings are passed to `warn`.
 ///
 /// # Errors
-/// Returns the first error that [`execute`] would meet.
-pub async fn check(client: &Client, plan: &Plan) -> Result<(), Error> {
-    check_with_warnings(client, plan, &drop::<String>).await
-}
-
-/// Like [`check`], and passes each of the server's warnings to `warn`.
-///
-/// # Errors
-/// Returns the errors of [`check`].
+/// Returns the first error that [`execute_with_warnings`] would meet.
 pub async fn check_with_warnings(client: &Client, plan: &Plan, warn: &(dyn Fn(String) + Sync)) -> Result<(), Error> {
     let writer = Writer {
         client,
@@ -81,19 +74,11 @@ pub async fn check_with_warnings(client: &Client, plan: &Plan, warn: &(dyn Fn(St
 ///
 /// If the server refuses one object of a namespace, the others are still restored, unless they would then run without
 /// their network policies, volumes or limits.
+/// The server's warnings, such as that a host name now belongs to another namespace, are passed to `warn`.
 ///
 /// # Errors
 /// Returns [`Error::Changed`] if the object has changed since [`crate::prepare`], [`Error::Incomplete`] if only a part
 /// of a namespace was restored, or the error of a request.
-pub async fn execute(client: &Client, plan: &Plan) -> Result<Vec<String>, Error> {
-    execute_with_warnings(client, plan, &drop::<String>).await
-}
-
-/// Like [`execute`], and passes each of the server's warnings to `warn`, such as that a host name now belongs to
-/// another namespace.
-///
-/// # Errors
-/// Returns the errors of [`execute`].
 pub async fn execute_with_warnings(
     client: &Client,
     plan: &Plan,

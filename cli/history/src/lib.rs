@@ -1,9 +1,9 @@
 //! An object's earlier versions, their differences, and undo. The command line and the web UI share this crate.
 //!
 //! [`fetch`] reads the versions, and [`diff`] compares two of them. [`prepare`] computes a [`Plan`] without writing,
-//! and [`execute`] carries it out with ordinary API requests. The decisions are pure functions in `content.rs` (which
-//! fields count as a change), `plan.rs` (which version comes back), `safeguards.rs`, `recreate.rs` and
-//! `namespace.rs`.
+//! and [`execute_with_warnings`] carries it out with ordinary API requests. The decisions are pure functions in
+//! `content.rs` (which fields count as a change), `plan.rs` (which version comes back), `safeguards.rs`, `recreate.rs`
+//! and `namespace.rs`.
 //!
 //! [`changes()`] lists the recent commands across kinds. [`prepare_batch`] and [`execute_batch`] take one of them back,
 //! or any other [`Selection`].
@@ -16,6 +16,7 @@ mod changes;
 mod command;
 mod content;
 mod contents;
+mod deprecated;
 pub mod diff;
 mod discovery;
 mod error;
@@ -41,8 +42,9 @@ mod versions;
 pub use batch::{Batch, Selection, check_batch, execute_batch, prepare_batch};
 pub use changes::{ChangeFilter, ChangedObject, Changes, Group, GroupId, changes};
 pub use command::{shell_word, with_flags};
+pub use deprecated::*;
 pub use error::Error;
-pub use execute::{check, check_with_warnings, execute, execute_with_warnings};
+pub use execute::{check_with_warnings, execute_with_warnings};
 pub use plan::{Plan, Step};
 pub use prepare::prepare;
 pub use read::{Deletion, Deletions, deleted, deletions, fetch};

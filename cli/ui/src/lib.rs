@@ -16,6 +16,7 @@ mod actions;
 mod assets;
 mod context;
 mod contexts;
+mod deprecated;
 mod follower;
 mod forwards;
 mod lab;
@@ -28,5 +29,6 @@ mod view;
 
 pub use context::Context;
 pub use contexts::Contexts;
+pub use deprecated::*;
 pub use follower::follow_logs;
-pub use server::{Options, Server, start, start_with_contexts};
+pub use server::{Options, Server, start_with_contexts};

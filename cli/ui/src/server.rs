@@ -36,14 +36,6 @@ pub struct Server {
     pub codes: watch::Receiver<String>,
 }
 
-/// Starts the server.
-///
-/// # Errors
-/// Returns an error if the listener cannot be used.
-pub fn start(options: Options) -> std::io::Result<Server> {
-    start_with_contexts(options, Contexts::default())
-}
-
 /// Starts a server whose user can switch from the context of `options` to others.
 ///
 /// # Errors

@@ -158,7 +158,7 @@ pub async fn check_batch(client: &Client, batch: &Batch, warn: &(dyn Fn(String) 
 ///
 /// # Errors
 /// Returns [`Error::Incomplete`] if there are conflicts, or if only some of several objects were restored. A single
-/// step fails as in [`crate::execute()`].
+/// step fails as in [`crate::execute_with_warnings`].
 pub async fn execute_batch(
     client: &Client,
     batch: &Batch,

@@ -61,7 +61,7 @@ async fn a_damaged_keyring_is_not_replaced_by_the_leader_or_by_a_restore() {
     master.stop().await;
 
     let target = dir.path().join("new");
-    let error = disaster::restore_and_report(&backup, &target, &Identity::New, &mut |_, _| ()).unwrap_err();
+    let error = disaster::restore_with_network(&backup, &target, &Identity::New, &mut |_, _| ()).unwrap_err();
     assert!(format!("{error:#}").contains("encryption keys is damaged"), "{error:#}");
     assert!(!target.join("store").exists());
 }
@@ -81,7 +81,7 @@ async fn a_restored_store_is_not_overwritten_and_removes_a_key_only_after_rewrit
     let target = dir.path().join("new");
     let identity = Identity::Kept(bundle.token().unwrap());
     let (master, _) = restore(&backup, &target, &identity, Config::default()).await;
-    let error = disaster::restore_and_report(&backup, &target, &Identity::New, &mut |_, _| ()).unwrap_err();
+    let error = disaster::restore_with_network(&backup, &target, &Identity::New, &mut |_, _| ()).unwrap_err();
     assert!(error.to_string().contains("already contains"), "{error:#}");
     assert_eq!(master.read("secrets", "a").await.as_deref(), Some("text"));
 

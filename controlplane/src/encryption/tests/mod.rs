@@ -22,7 +22,7 @@ use crate::masters;
 const NO_FILES: [PathBuf; 0] = [];
 
 async fn restore(backup: &Path, dir: &Path, identity: &Identity, config: Config) -> (Master, Restored) {
-    let restored = disaster::restore_and_report(backup, dir, identity, &mut |_, _| ()).unwrap();
+    let (restored, _) = disaster::restore_with_network(backup, dir, identity, &mut |_, _| ()).unwrap();
     let bundle = pki::load_bundle(dir).unwrap().unwrap();
     // The master starts before the entries that the restore has added to the log are applied.
     let store = open_store(dir, restored.header.node_id, &bundle).await;

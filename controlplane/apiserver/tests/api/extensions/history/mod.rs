@@ -147,6 +147,8 @@ impl Fixture {
 
     async fn undo(&self, target: &Target) -> Vec<String> {
         let plan = self.prepare(target, None).await.expect("a plan");
-        trierarch_history::execute(&self.admin, &plan).await.expect("an undo")
+        trierarch_history::execute_with_warnings(&self.admin, &plan, &drop::<String>)
+            .await
+            .expect("an undo")
     }
 }
