@@ -1,5 +1,5 @@
-//! Finds the Git commit that the program is built from. Only this crate learns the commit at compile time, so that a new
-//! commit recompiles no library.
+//! Sets a linker option, and finds the Git commit that the program is built from. Only this crate learns the commit at
+//! compile time, so that a new commit recompiles no library.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,6 +8,10 @@ const COMMIT_DIGITS: usize = 8;
 
 fn main() {
     println!("cargo::rerun-if-changed=build.rs");
+    // On a page fault, Linux maps the surrounding 64 KiB of the file. With this alignment, those ranges are the same in
+    // all processes, so that a machine keeps fewer pages mapped. It is the default on ARM.
+    println!("cargo::rustc-link-arg-bins=-Wl,-z,max-page-size=65536");
+
     let note = if is_quick() {
         " (quick build, not optimised)"
     } else {
