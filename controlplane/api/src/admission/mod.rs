@@ -16,6 +16,8 @@ pub mod network_settings;
 pub mod node_identity;
 pub mod pod_security;
 pub mod policy;
+#[doc(hidden)]
+pub mod policy_rule;
 pub mod quota;
 pub mod resize;
 mod standards;

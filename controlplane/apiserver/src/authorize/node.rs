@@ -118,7 +118,7 @@ fn authorize_node(snapshot: &dyn Snapshot, node: &str, info: &RequestInfo) -> Re
         ("", "nodes" | "pods", _) => deny(""),
         _ if node_gateways::is_routing_watch(info) => Ok(()),
         // Everything else is decided by a fixed list of rules, which RBAC does not bind to the nodes' group.
-        _ if policy::node_rules().iter().any(|rule| rule.covers(info)) => Ok(()),
+        _ if policy::node_rules().iter().any(|rule| super::rbac::allows(rule, info)) => Ok(()),
         _ => deny(""),
     }
 }
