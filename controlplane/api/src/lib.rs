@@ -44,7 +44,7 @@ pub use contracts::{
     pod_resources, pod_tunnel, pull_progress, scale_to_zero, service_cidr, transfer, users, volumes,
 };
 #[doc(hidden)]
-pub use contracts::{annotations, unreadable};
+pub use contracts::{annotations, node_interfaces, unreadable};
 pub use model::kind::{GroupResource, Kind, Registry, Scope, Subresource, Verb};
 pub use model::object::{Object, ObjectKey, Uid};
 #[doc(hidden)]

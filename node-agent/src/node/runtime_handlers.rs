@@ -1,12 +1,11 @@
 //! The field `status.runtimeHandlers` of the Node, which tells users what the node's container runtime supports.
 
 use serde_json::{Value, json};
+use trierarch_api::node_interfaces::RUNTIME_HANDLERS;
 use trierarch_runtime::probe::KernelFeatures;
 
 use crate::pod::id_ranges::IdPool;
 
-/// The RuntimeClass handlers that select the built-in runtime. `runc` and `crun` isolate with the same kernel features.
-pub(crate) const RUNTIME_HANDLERS: [&str; 3] = ["crun", "runc", "trierarch"];
 /// The first kernel that can ID-map a tmpfs, which holds Secrets and service account tokens.
 const USER_NAMESPACES_KERNEL_MIN: (u32, u32) = (6, 3);
 

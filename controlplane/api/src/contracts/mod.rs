@@ -20,6 +20,8 @@ pub mod fencing;
 pub mod image_lookup;
 pub mod ingress;
 pub mod kept;
+#[doc(hidden)]
+pub mod node_interfaces;
 pub mod node_network;
 pub mod node_ports;
 pub mod node_problems;

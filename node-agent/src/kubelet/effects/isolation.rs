@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::node::v1::RuntimeClass;
+use trierarch_api::node_interfaces::RUNTIME_HANDLERS;
 use trierarch_runtime::privileges::in_user_namespace;
 use trierarch_runtime::spec::{IdMapping, UserNamespace};
 use trierarch_runtime::{SandboxSpec, SandboxState, SandboxStatus};
@@ -13,7 +14,6 @@ use super::EffectError;
 use crate::kubelet::context::Context;
 use crate::kubelet::decide::isolation;
 use crate::metrics::runtime::measure;
-use crate::node::runtime_handlers::RUNTIME_HANDLERS;
 use crate::pod::id_ranges::{Holder, IDS_PER_POD, IdPool, PoolError};
 use crate::pod::rootless;
 use crate::pod::runs::POD_UID;

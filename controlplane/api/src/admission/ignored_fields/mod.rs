@@ -1,5 +1,6 @@
 //! Warns about fields of pods, Services, nodes and volumes that are accepted but have no effect.
 
+mod add_ons;
 mod addresses;
 mod table;
 #[cfg(test)]
@@ -54,6 +55,7 @@ fn search(kind: &Kind, object: &Value, old: &Value, cluster: Option<&dyn Snapsho
         }
     }
     search.warnings.extend(addresses::warnings(kind, object, old, cluster));
+    search.warnings.extend(add_ons::warnings(kind, object, old));
     search.warnings
 }
 

@@ -169,3 +169,31 @@ fn a_fixed_address_that_the_controller_refuses_has_a_warning() {
         }
     }
 }
+
+#[test]
+fn a_need_for_cni_or_another_runtime_has_a_warning_when_it_is_added() {
+    let pod = json!({"metadata": {"annotations": {"k8s.v1.cni.cncf.io/networks": "storage"}}});
+    let volumes = ["/var/log", "/opt/cni/bin"].map(|path| json!({"hostPath": {"path": path}}));
+    let set = json!({"spec": {"template": {"spec": {"volumes": volumes}}}});
+    for (version, kind, object, path) in [
+        ("v1", "Pod", pod, "metadata.annotations[k8s.v1.cni.cncf.io/networks]"),
+        (
+            "apps/v1",
+            "DaemonSet",
+            set,
+            "spec.template.spec.volumes[1].hostPath.path",
+        ),
+        (
+            "node.k8s.io/v1",
+            "RuntimeClass",
+            json!({"handler": "nvidia"}),
+            "handler",
+        ),
+    ] {
+        assert_eq!(warned_paths(version, kind, &object, &Value::Null), [path]);
+        assert!(warned_paths(version, kind, &object, &object).is_empty());
+    }
+
+    let built_in = json!({"handler": "runc"});
+    assert!(warned_paths("node.k8s.io/v1", "RuntimeClass", &built_in, &Value::Null).is_empty());
+}
