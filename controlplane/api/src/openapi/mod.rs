@@ -173,6 +173,10 @@ mod tests {
                 .iter()
                 .any(|parameter| parameter["name"] == "fieldValidation")
         );
+        let list = document["paths"]["/apis/apps/v1/deployments"].to_string();
+        for phrase in ["list of returned", "Watch for changes to the described resources"] {
+            assert!(list.contains(phrase), "scripts search for {phrase:?}");
+        }
         let schemas = &document["components"]["schemas"];
         let deployment = &schemas["io.k8s.api.apps.v1.Deployment"];
         assert_eq!(deployment["x-kubernetes-group-version-kind"][0]["kind"], "Deployment");

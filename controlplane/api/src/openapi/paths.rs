@@ -23,12 +23,12 @@ const LIST_PARAMETERS: &[(&str, &str, &str)] = &[
     (
         "fieldSelector",
         "string",
-        "A selector that restricts the objects by their fields.",
+        "Filters the list of returned objects by their fields.",
     ),
     (
         "labelSelector",
         "string",
-        "A selector that restricts the objects by their labels.",
+        "Filters the list of returned objects by their labels.",
     ),
     ("limit", "integer", "The maximum number of objects to return."),
     (
@@ -50,7 +50,7 @@ const LIST_PARAMETERS: &[(&str, &str, &str)] = &[
     (
         "watch",
         "boolean",
-        "Streams changes to the objects instead of returning a list.",
+        "Watch for changes to the described resources instead of listing them.",
     ),
 ];
 /// The query parameters of write requests (`Spec:` meta/v1 CreateOptions, UpdateOptions).

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use trierarch_api::merge::apply::{self, Writer};
-use trierarch_api::merge::{json, strategic};
-use trierarch_api::{ApiError, FieldValidation, Kind, Path, Problems, Reason, Subresource, schema};
+use trierarch_api::merge::json;
+use trierarch_api::{ApiError, FieldValidation, Kind, Path, Problems, Reason, Subresource};
 
 use crate::authenticate::Headers as _;
 use crate::handlers::write::{Source, Target, object_namespace, update};
@@ -181,9 +181,7 @@ pub fn change<'a>(
             json::merge(&mut value, &parsed);
             Ok(value)
         }),
-        Type::Strategic => decode::patched_by(ctx, kind, require_existing(old)?, |old| {
-            strategic::apply(&schema::of(kind), old, &parsed)
-        }),
+        Type::Strategic => decode::patched_strategically(ctx, kind, require_existing(old)?, &parsed),
         Type::Apply => {
             let writer = Writer {
                 manager: &ctx.field_manager,

@@ -149,6 +149,9 @@ impl<'a> Attempt<'a> {
             }
         }
         metadata::update(&mut new, &old_value);
+        if sub.is_none() && kind.is(&trierarch_api::resources::PODS) {
+            super::pod_admission::keep_priority(&mut new, &old_value);
+        }
         let review = self.review("UPDATE", sub, &old_value);
         if let Some(review) = &review
             && review.mutate(&mut new, &old_value).await?

@@ -3,7 +3,8 @@
 use std::io;
 
 use serde_json::Value;
-use trierarch_api::{ApiError, Kind, Path, Problems, decode, protobuf};
+use trierarch_api::merge::strategic;
+use trierarch_api::{ApiError, Kind, Path, Problems, decode, protobuf, schema};
 
 use crate::authenticate::Headers as _;
 // These items were released under these paths.
@@ -46,6 +47,11 @@ pub fn body(ctx: &Ctx, kind: &Kind, call: &ApiRequest) -> Result<Value, ApiError
 /// # Errors
 /// Returns 422 if the patched object is invalid.
 pub fn patched(ctx: &Ctx, kind: &Kind, value: Value) -> Result<Value, ApiError> {
+    check_patched(ctx, kind, value, str::to_owned)
+}
+
+/// Implements [`patched`]. `explain` turns the decoder's message into the one for the client.
+fn check_patched(ctx: &Ctx, kind: &Kind, value: Value, explain: fn(&str) -> String) -> Result<Value, ApiError> {
     let patched_json = truncated_json(&value);
     let to_patch_error = |error: ApiError| {
         let why = error
@@ -53,7 +59,7 @@ pub fn patched(ctx: &Ctx, kind: &Kind, value: Value) -> Result<Value, ApiError> 
             .split_once(": ")
             .map_or(error.message.as_str(), |(_, why)| why);
         let mut problems = Problems::default();
-        problems.invalid(&Path::new("patch"), patched_json.as_str(), why);
+        problems.invalid(&Path::new("patch"), patched_json.as_str(), explain(why));
         // Upstream's error names neither the kind nor the object.
         let unnamed_kind = Kind::cluster("", "", "", "", "");
         ApiError::invalid(&unnamed_kind, "", &problems)
@@ -75,12 +81,56 @@ pub(crate) fn patched_by(
     old: &Value,
     patch: impl Fn(&Value) -> Result<Value, ApiError>,
 ) -> Result<Value, ApiError> {
+    check_change(ctx, kind, old, patch, str::to_owned)
+}
+
+/// Like [`patched_by`], for a strategic merge patch. As in Kubernetes, its `kind` and `apiVersion` are disregarded:
+/// Ansible sends those of the workload to `scale`.
+pub(crate) fn patched_strategically(ctx: &Ctx, kind: &Kind, old: &Value, patch: &Value) -> Result<Value, ApiError> {
+    let apply = |old: &Value| {
+        let mut new = strategic::apply(&schema::of(kind), old, patch)?;
+        for name in ["apiVersion", "kind"] {
+            if let Some(stated) = new.get_mut(name).filter(|stated| stated.is_string()) {
+                stated.clone_from(&old[name]);
+            }
+        }
+        Ok(new)
+    };
+    check_change(ctx, kind, old, apply, explain_strategic_mismatch)
+}
+
+/// Starts the message for a value that should be a map or a list with Kubernetes' words, which name no field.
+fn explain_strategic_mismatch(why: &str) -> String {
+    let found = why
+        .strip_prefix("json: cannot unmarshal ")
+        .and_then(|rest| rest.split(' ').next());
+    let found = match found {
+        Some("array") => "slice",
+        Some("object") => "map",
+        Some(other) => other,
+        None => return why.to_owned(),
+    };
+
+    match why.rsplit_once(" of type ") {
+        Some((_, wanted)) if wanted.starts_with("map[") => format!("cannot restore map from {found}: {why}"),
+        Some((_, wanted)) if wanted.starts_with("[]") => format!("cannot restore slice from {found}: {why}"),
+        _ => why.to_owned(),
+    }
+}
+
+fn check_change(
+    ctx: &Ctx,
+    kind: &Kind,
+    old: &Value,
+    patch: impl Fn(&Value) -> Result<Value, ApiError>,
+    explain: fn(&str) -> String,
+) -> Result<Value, ApiError> {
     match decode::checked_change(kind, patch(old)?, old).and_then(|decoded| decoded.finish(kind, ctx.validation)) {
         Ok((value, warnings)) => {
             warnings.into_iter().for_each(|warning| ctx.warn(warning));
             Ok(value)
         }
-        Err(_told_below) => patched(ctx, kind, patch(old)?),
+        Err(_told_below) => check_patched(ctx, kind, patch(old)?, explain),
     }
 }
 

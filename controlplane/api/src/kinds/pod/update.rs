@@ -14,6 +14,8 @@ use crate::values::problem::{Path, Problems};
 const MUTABLE_FIELDS_MESSAGE: &str = "pod updates may not change fields other than `spec.containers[*].image`,\
     `spec.initContainers[*].image`,`spec.activeDeadlineSeconds`,`spec.tolerations` (only additions to existing \
     tolerations),`spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
+/// How many of the fields that must not change an error names.
+const NAMED_FIELDS_MAX: usize = 8;
 
 pub(super) fn validate(new: &Value, old: &Value, problems: &mut Problems) {
     let (spec, before) = (Field::of(new, "spec"), &old["spec"]);
@@ -61,7 +63,35 @@ pub(super) fn validate(new: &Value, old: &Value, problems: &mut Problems) {
         copy_field(&mut undone, before, "terminationGracePeriodSeconds");
     }
     if undone != *before {
-        spec.forbidden(MUTABLE_FIELDS_MESSAGE, problems);
+        let mut changed = Vec::new();
+        collect_changed_fields("spec", &undone, before, &mut changed);
+        let why = format!("{MUTABLE_FIELDS_MESSAGE}; this update changes {}", changed.join(", "));
+        spec.forbidden(&why, problems);
+    }
+}
+
+fn collect_changed_fields(path: &str, new: &Value, old: &Value, changed: &mut Vec<String>) {
+    if changed.len() == NAMED_FIELDS_MAX || new == old {
+        return;
+    }
+
+    match (new, old) {
+        (Value::Object(new_fields), Value::Object(old_fields)) => {
+            for name in BTreeSet::from_iter(new_fields.keys().chain(old_fields.keys())) {
+                collect_changed_fields(
+                    &format!("{path}.{}", name.escape_debug()),
+                    &new[name],
+                    &old[name],
+                    changed,
+                );
+            }
+        }
+        (Value::Array(new), Value::Array(old)) if new.len() == old.len() => {
+            for (index, (new, old)) in new.iter().zip(old).enumerate() {
+                collect_changed_fields(&format!("{path}[{index}]"), new, old, changed);
+            }
+        }
+        _ => changed.push(path.to_owned()),
     }
 }
 

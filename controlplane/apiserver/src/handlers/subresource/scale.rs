@@ -57,6 +57,9 @@ pub(crate) async fn request(authorized: &AuthorizedRequest<'_>, kind: &Arc<Kind>
                     return decode::patched(&ctx, &scale_kind(), json_merge::patch(scale, &body)?);
                 }
                 let (patch, _) = json_merge::read(&body)?;
+                if patch_type == Type::Strategic && patch.is_object() {
+                    return decode::patched_strategically(&ctx, &scale_kind(), scale, &patch);
+                }
                 let mut scale = scale.clone();
                 json_merge::merge(&mut scale, &patch);
                 decode::patched(&ctx, &scale_kind(), scale)

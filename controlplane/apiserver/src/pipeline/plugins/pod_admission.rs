@@ -215,6 +215,15 @@ pub fn priority(pod: &mut Value) -> Result<(), ApiError> {
         .map_err(|why| ApiError::forbidden(&PODS, metadata::text(pod, "name"), &why))
 }
 
+/// `Priority` for an update: keeps the fields that admission set at creation, which the pod's manifest lacks.
+pub(crate) fn keep_priority(new: &mut Value, old: &Value) {
+    for name in ["priority", "preemptionPolicy"] {
+        if new["spec"][name].is_null() && !old["spec"][name].is_null() {
+            new["spec"][name] = old["spec"][name].clone();
+        }
+    }
+}
+
 /// `DefaultTolerationSeconds`: adds tolerations so that a short node outage does not evict the pod. Upstream's default
 /// is 300 seconds.
 pub fn tolerations(pod: &mut Value, seconds: i64) {

@@ -3,6 +3,7 @@
 
 mod auditing;
 mod deleting;
+mod updating;
 
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
