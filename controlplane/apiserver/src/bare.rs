@@ -82,6 +82,10 @@ impl ApiServer {
         self.bare.get().is_some()
     }
 
+    pub(crate) fn always_allows(&self) -> bool {
+        self.bare.get().is_some_and(|bare| bare.always_allow)
+    }
+
     pub(crate) fn runs_plugin(&self, name: &str) -> bool {
         let bare = self.bare.get();
         bare.is_none_or(|bare| bare.disabled_plugins.iter().all(|disabled| disabled != name))

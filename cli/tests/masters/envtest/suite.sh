@@ -67,6 +67,11 @@ kill $!; wait $!
 
 "$full/kube-apiserver" "${flags[@]}" --authorization-mode=AlwaysAllow --enable-admission-plugins=ServiceAccount &
 await 2 kubectl get deployment web -o 'jsonpath={.status.availableReplicas}' --as=stranger
+echo '{apiVersion: authorization.k8s.io/v1, kind: SubjectAccessReview,
+  spec: {user: stranger, resourceAttributes: {verb: list, resource: pods}}}' >review.yaml
+await true kubectl create -f review.yaml -o 'jsonpath={.status.allowed}'
+await '*logged in*' "$bare/kubectl" --server "https://127.0.0.1:$port" --certificate-authority ca.crt \
+  --username stranger --password none get --raw /api
 await 'default default' kubectl get pods -l app=web -o 'jsonpath={..serviceAccountName}'
 await '*deleted*' kubectl delete deployment web
 await pod/lone kubectl get pods,replicasets -o name

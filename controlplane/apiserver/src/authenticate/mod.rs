@@ -88,6 +88,8 @@ pub(crate) fn real_user(server: &ApiServer, peer: &Peer, headers: &dyn Headers) 
         Some(token) => server.authenticate_token(token).map(|found| found.user),
         // A client whose certificate was rejected did not intend to be anonymous.
         None if peer.refused => Err(unauthorized()),
+        // With `AlwaysAllow`, kube-apiserver does not treat a client with unusable credentials as anonymous.
+        None if server.always_allows() && headers.get("authorization").is_some() => Err(unauthorized()),
         None => Ok(User::anonymous()),
     }
 }

@@ -7,7 +7,7 @@ use trierarch_api::{ApiError, Reason, Snapshot};
 use super::webhook::AccessWebhook;
 use super::{Decision, node, rbac};
 use crate::apiserver::ApiServer;
-use crate::authenticate::identity::{AUTHENTICATED, MASTERS, User};
+use crate::authenticate::identity::{AUTHENTICATED, MASTERS, UNAUTHENTICATED, User};
 use crate::clock;
 use crate::message::request_info::RequestInfo;
 
@@ -92,7 +92,8 @@ impl Chain {
 impl ApiServer {
     /// Runs all authorizers. Members of `system:masters` never depend on a webhook.
     pub(crate) fn verdict(&self, snapshot: &dyn Snapshot, user: &User, info: &RequestInfo) -> Verdict {
-        if self.bare.get().is_some_and(|bare| bare.always_allow) && user.in_group(AUTHENTICATED) {
+        // The subject of an access review may be in neither group.
+        if self.always_allows() && (user.in_group(AUTHENTICATED) || !user.in_group(UNAUTHENTICATED)) {
             return Decision::Allow(String::new()).into();
         }
         match self
