@@ -168,6 +168,9 @@ pub enum Cause {
     RangesOfOtherFamily,
     NodesDisconnected,
     ComponentFailing,
+    InvalidSchedule,
+    NeedsCni,
+    NeedsRuntimeSocket,
 }
 
 impl ObjectRef {

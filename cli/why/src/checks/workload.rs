@@ -1,7 +1,9 @@
 //! Workloads that are suspended, cannot create pods, have failed or make no progress.
 
+use jiff::tz::TimeZone;
 use serde_json::json;
 use trierarch_api::json::{flag, number, str_field};
+use trierarch_api::schedule::Schedule;
 
 use super::admission;
 use super::rollout::{
@@ -20,7 +22,7 @@ pub(super) fn check<'a>(view: &View<'a>, workload: &'a Item) -> Option<Finding> 
     }
     let finding = suspended(view, workload).or_else(|| match workload.kind {
         "Deployment" => past_deadline(view, workload),
-        "CronJob" => None,
+        "CronJob" => never_scheduled(view, workload),
         "Job" if workload.is("Failed") => Some(job_failed(view, workload)),
         _ => admission::explain(view, workload, create_failure(view, workload)?),
     });
@@ -70,6 +72,27 @@ fn suspended(view: &View<'_>, workload: &Item) -> Option<Finding> {
     }
     (is_switched_off(workload) && workload.owner.is_none() && view.is_named(workload))
         .then(|| scaled_to_zero(view, workload))
+}
+
+/// An impossible date is also a way to write a CronJob that is only started by hand. So, like a suspension, it is
+/// reported only if the user names the CronJob.
+fn never_scheduled(view: &View<'_>, cron_job: &Item) -> Option<Finding> {
+    if !view.is_named(cron_job) {
+        return None;
+    }
+
+    let text = str_field(cron_job.spec(), "schedule");
+    let (_, next) = Schedule::parse(text, TimeZone::UTC).ok()?.around(view.now, view.now);
+    next.is_none().then(|| {
+        let command = view.patch(&cron_job.reference(), &json!({"spec": {"schedule": "SCHEDULE"}}));
+        Finding::new(
+            Cause::InvalidSchedule,
+            cron_job.reference(),
+            "no date matches the schedule, so no Job starts",
+        )
+        .because(format!("spec.schedule is {text:?}."))
+        .fixed_by(Fix::new("Choose a day that the month has.", command).filling(&["SCHEDULE"]))
+    })
 }
 
 fn past_deadline<'a>(view: &View<'a>, deployment: &'a Item) -> Option<Finding> {

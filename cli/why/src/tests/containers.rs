@@ -389,3 +389,28 @@ fn a_recreated_pod_stays_on_its_node_unless_the_node_is_the_cause() {
     cluster.spec(json!({"volumes": [{"hostPath": {"path": "/data"}}]}));
     assert!(!moves(&cluster, Cause::Evicted));
 }
+
+#[test]
+fn a_need_for_cni_is_reported_although_the_pod_is_ready() {
+    let annotations = json!({"k8s.v1.cni.cncf.io/networks": "storage"});
+    Cluster::new()
+        .put(POD, json!({"metadata": {"annotations": annotations}}))
+        .finds(WEB, Cause::NeedsCni, &["Multus"]);
+}
+
+#[test]
+fn the_socket_of_a_runtime_is_reported_only_if_the_pod_fails() {
+    let spec = json!({"volumes": [{"name": "cri", "hostPath": {"path": "/run/crio/crio.sock"}}]});
+    Cluster::new().spec(spec.clone()).finds_nothing(WEB);
+    Cluster::new()
+        .spec(spec.clone())
+        .crashed(1, "Error", None)
+        .finds(WEB, Cause::Crashing, &["CRI-O"]);
+
+    let message = r#"MountVolume.SetUp failed for volume "cri" : hostPath type check failed"#;
+    Cluster::new()
+        .spec(spec)
+        .event(POD, "FailedMount", message)
+        .waiting("ContainerCreating", "")
+        .finds(WEB, Cause::NeedsRuntimeSocket, &["CRI-O"]);
+}

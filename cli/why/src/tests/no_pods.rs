@@ -192,3 +192,17 @@ fn an_event_alone_does_not_disable_a_webhook() {
         cluster.put(SET, condition("ReplicaFailure", "True", "", error))
     ));
 }
+
+#[test]
+fn a_schedule_needs_a_date_that_exists() {
+    let mut cluster = Cluster::new();
+    let name = "CronJob/yearly";
+    cluster
+        .put(name, json!({"spec": {"schedule": "0 6 29 2 *"}}))
+        .finds_nothing(name);
+
+    cluster
+        .put(name, json!({"spec": {"schedule": "0 6 31 4 *"}}))
+        .finds_nothing("");
+    cluster.finds(name, Cause::InvalidSchedule, &["0 6 31 4 *"]);
+}

@@ -80,6 +80,11 @@ fn report_ended_job(cron: &Object, listed: &Value, jobs: &[Arc<Object>]) -> Opti
     ))
 }
 
+fn report_impossible_date(cron: &Object, spec: &Value) -> Action {
+    let message = format!("invalid schedule: {} : no date matches it", str_field(spec, "schedule"));
+    Action::Record(Report::warning(cron, "InvalidSchedule", message))
+}
+
 /// Computes the status and actions for a CronJob, given the Jobs that it owns, oldest first. Manually created Jobs
 /// count towards the history limits, but are not listed in `status.active` and do not affect the concurrency policy.
 fn plan(cron: &Object, jobs: &[Arc<Object>], now: Timestamp) -> Plan {
@@ -141,6 +146,8 @@ fn plan(cron: &Object, jobs: &[Arc<Object>], now: Timestamp) -> Plan {
             .into();
         }
     };
+    plan.actions
+        .extend(next.is_none().then(|| report_impossible_date(cron, spec)));
     // Called only for its side effect, which requeues the CronJob for the next scheduled time.
     plan.has_passed(next, 0, now);
     let Some(due) = due else { return plan };

@@ -97,3 +97,19 @@ fn events_report_finished_and_deleted_jobs_but_not_replaced_ones() {
         )
     );
 }
+
+#[test]
+fn a_date_that_never_comes_is_reported() {
+    for (schedule, is_reported) in [("0 6 31 4 *", true), ("0 6 29 2 *", false)] {
+        let world = world(json!({}));
+        world.edit(
+            &world.cluster.list(&CRON_JOBS)[0].key(),
+            json!({"spec": {"schedule": schedule}}),
+        );
+        assert_eq!(
+            world.take_events().contains("InvalidSchedule"),
+            is_reported,
+            "{schedule}"
+        );
+    }
+}

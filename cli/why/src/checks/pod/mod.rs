@@ -1,5 +1,6 @@
 //! Finds the pods that may have a problem, and passes each to the check for its state.
 
+mod add_ons;
 mod container;
 mod crash;
 mod eviction;
@@ -143,6 +144,7 @@ pub(crate) fn check<'a>(view: &View<'a>, group: &[&'a Item]) -> Vec<Finding> {
     };
     findings
         .into_iter()
+        .map(|finding| add_ons::add_evidence(pod, finding))
         .map(|finding| job::blame_outdated_job(view, pod, finding))
         .collect()
 }
@@ -154,7 +156,9 @@ fn check_ready<'a>(view: &View<'a>, pod: &'a Item) -> Option<Finding> {
     view.admit_suspect()?;
     // All containers are checked, so that their queries are sent in the same round.
     let findings = Container::all(pod).filter_map(|container| check_running(view, container, Symptom::Ready));
-    findings.reduce(|first, _| first)
+    findings
+        .reduce(|first, _| first)
+        .or_else(|| add_ons::check_ready(view, pod))
 }
 
 /// Returns what the node or the masters have observed about a container's current run.

@@ -5,7 +5,9 @@ use std::collections::BTreeSet;
 use serde_json::{Value, json};
 use trierarch_api::failures::VOLUME_REPLACED;
 use trierarch_api::json::{items, str_field};
+use trierarch_api::node_interfaces::Need;
 
+use super::add_ons;
 use super::container::Container;
 use super::references::Missing;
 use crate::checks::delays::{SETTLE_SECONDS, SLOW_SECONDS};
@@ -68,11 +70,18 @@ fn explain<'a>(view: &View<'a>, pod: &'a Item, message: &str) -> Option<Finding>
         return None;
     }
     let workload = view.workload(pod);
+    let report = format!("Node {} reports: {message}", pod.node);
+    if let Some(need) = Need::of_host_path(str_field(host_path, "path")) {
+        return Some(
+            add_ons::unmet(workload, need)
+                .because(report)
+                .fixed_by(rollout::roll_back(view, workload)),
+        );
+    }
     if VOLUME_REPLACED.is_in(problem) {
         let summary = format!("the volume {name:?} names an outdated directory, which a move or restore has replaced");
         let finding = Finding::new(Cause::MountFailing, workload.reference(), summary);
         let claim = str_field(&volume["persistentVolumeClaim"], "claimName");
-        let report = format!("Node {} reports: {message}", pod.node);
         return Some(stranded::explain_sealed(view, pod, claim, finding).because(report));
     }
     let fix = match str_field(host_path, "type") {
@@ -94,11 +103,7 @@ fn explain<'a>(view: &View<'a>, pod: &'a Item, message: &str) -> Option<Finding>
         workload.reference(),
         format!("the volume {name:?} cannot be mounted: {problem}"),
     );
-    Some(
-        finding
-            .because(format!("Node {} reports: {message}", pod.node))
-            .fixed_by(fix),
-    )
+    Some(finding.because(report).fixed_by(fix))
 }
 
 fn sandbox<'a>(view: &View<'a>, pod: &'a Item, message: &str) -> Option<Finding> {
