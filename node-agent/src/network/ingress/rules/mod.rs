@@ -223,19 +223,37 @@ impl<'a> Builder<'a, '_> {
                 .routes
                 .extend(routes.into_iter().chain(guards));
         }
-        if let Some(default) = spec.get("defaultBackend") {
-            let hosts = BTreeSet::from_iter(items(spec, "rules").map(|rule| str_field(rule, "host")).chain([""]));
-            for host in hosts.into_iter().filter(|host| has_access(host)) {
-                let route = PathRoute {
-                    backend: self.backends.for_reference(namespace, default, source.transport),
-                    options: Some(source.options_without_rewrite),
-                    refusal,
-                    tenant,
-                    ..PathRoute::default()
-                };
-                self.host(host, tenant).routes.push(route);
-            }
+        for host in self
+            .hosts_with_default_route(source)
+            .into_iter()
+            .filter(|host| has_access(host))
+        {
+            let default = spec.get("defaultBackend");
+            let route = PathRoute {
+                backend: default.and_then(|default| self.backends.for_reference(namespace, default, source.transport)),
+                options: Some(source.options_without_rewrite),
+                refusal,
+                tenant,
+                ..PathRoute::default()
+            };
+            self.host(host, tenant).routes.push(route);
         }
+    }
+
+    /// Returns the hosts for which an Ingress takes the requests that match no path.
+    fn hosts_with_default_route(&self, source: &Source<'a>) -> BTreeSet<&'a str> {
+        let rules = items(source.served.spec, "rules");
+        if source.served.spec.get("defaultBackend").is_some() {
+            return rules.map(|rule| str_field(rule, "host")).chain([""]).collect();
+        }
+
+        // As in ingress-nginx, a redirect needs no backend, and applies to the whole host of a rule without paths.
+        let redirects = self.compiled.table.options[source.options].redirect.is_some();
+        rules
+            .filter(|rule| redirects && rule["http"].is_null())
+            .map(|rule| str_field(rule, "host"))
+            .filter(|host| !host.is_empty())
+            .collect()
     }
 
     fn host(&mut self, name: &str, tenant: usize) -> &mut Host {

@@ -327,3 +327,28 @@ fn a_url_as_the_rewrite_target_is_a_redirect() {
     assert_eq!(options.redirect, Some((302, "https://y.org/$1$is_args$args".into())));
     assert!(options.has_regex_paths && options.rewrite.is_none());
 }
+
+#[test]
+fn a_redirect_covers_a_host_without_paths_unless_another_namespace_owns_it() {
+    let without_paths = |annotations: &[(&str, &str)]| {
+        let mut outline = annotated("/", "a/web", 80, annotations);
+        outline["spec"]["rules"] = json!([{"host": "x.org"}, {}]);
+        trierarch_api::json::unset(&mut outline["configured"], "spec");
+        claims::write(&mut outline, &[("x.org".to_owned(), 9)].into());
+        outline
+    };
+    assert_eq!(served(&[without_paths(&[])], "x.org").0, "");
+
+    let moved = || without_paths(&[("permanent-redirect", "https://y.org")]);
+    let (table, _) = compiled(&[moved()]);
+    let options = &table.options[table.hosts["x.org"].routes[0].options.unwrap()];
+    assert_eq!(options.redirect, Some((301, "https://y.org".to_owned())));
+    assert_eq!(table.hosts.values().map(|host| host.routes.len()).sum::<usize>(), 1);
+
+    for (owner, routes) in [("a", "/adefault"), ("b", "/b")] {
+        assert_eq!(
+            served(&[ingress(owner, "x.org", 5, "x.org"), moved()], "x.org").0,
+            routes
+        );
+    }
+}
