@@ -129,7 +129,10 @@ async fn fetch_summary(server: &Arc<ApiServer>, node: String) -> Option<(String,
     let endpoint = agent::endpoint_of(&*server.snapshot().get(&NODES, "", &node)?)?;
     let fetch = async {
         Limited::new(
-            agent::get(server, &endpoint, "/stats/summary").await.ok()?.into_body(),
+            agent::get(server, &endpoint, "/stats/summary?only_cpu_and_memory=true")
+                .await
+                .ok()?
+                .into_body(),
             SUMMARY_BYTES_MAX,
         )
         .collect()
