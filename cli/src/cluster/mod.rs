@@ -15,6 +15,7 @@ pub(crate) mod simulated;
 pub mod topology;
 
 // The folders only group the files. Their modules are used through these paths.
+pub(crate) use self::data::client_key;
 pub use self::data::{
     admin_config, aside, disaster, files, kept_volumes, lock, saved, shared_folders, sudo_user, teardown,
 };

@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use trierarch_controlplane::identity::pki;
 use trierarch_primitives::stored;
 
+use crate::cluster::client_key;
 use crate::cluster::topology::Topology;
 
 /// The start of the extension of a kubeconfig that was moved aside.
@@ -40,7 +41,7 @@ pub fn for_server(name: &str, server: &str, ca_pem: &str, certificate: &str, key
         "current-context": name,
         "users": [{"name": user, "user": {
             "client-certificate-data": STANDARD.encode(certificate),
-            "client-key-data": STANDARD.encode(key),
+            "client-key-data": client_key::encode(key),
         }}],
     })
 }

@@ -3,6 +3,7 @@
 pub mod admin_config;
 pub mod aside;
 mod backup_network;
+pub(crate) mod client_key;
 pub mod disaster;
 pub mod files;
 pub mod kept_volumes;

@@ -11,6 +11,8 @@ use serde_json::{Value, json};
 use trierarch_client::Client;
 use trierarch_controlplane::identity::csr::ANY_CLIENT_SIGNER;
 
+use crate::cluster::client_key;
+
 const REQUESTS: &str = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
 const SIGNING_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -60,7 +62,7 @@ pub async fn issue(client: &Client, user: &str, lifetime: Duration) -> anyhow::R
     let validity = pem.parse_x509()?.validity().clone();
     Ok(Credentials {
         certificate_base64,
-        key_base64: STANDARD.encode(key.serialize_pem()),
+        key_base64: client_key::encode(&key.serialize_pem()),
         not_before: Timestamp::from_second(validity.not_before.timestamp())?,
         not_after: Timestamp::from_second(validity.not_after.timestamp())?,
     })
