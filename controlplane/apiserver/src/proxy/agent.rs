@@ -242,7 +242,11 @@ pub async fn log_stream(authorized: &AuthorizedRequest<'_>) -> Result<Bytestream
                     | "stream"
             )
         })
-        .map(|(key, value)| format!("{key}={}", percent::encode(value)))
+        .map(|(key, value)| match key.as_str() {
+            // The API accepts more spellings than the agent, such as Python's `True`.
+            "follow" | "previous" | "timestamps" => format!("{key}={}", authorized.options.flag(key)),
+            _ => format!("{key}={}", percent::encode(value)),
+        })
         .collect();
     let path = format!(
         "/containerLogs/{namespace}/{name}/{}?{}",
@@ -305,7 +309,7 @@ pub(crate) async fn log(authorized: &AuthorizedRequest<'_>) -> Result<ApiRespons
 }
 
 /// Validates the log options of a request.
-fn check_log_options(authorized: &AuthorizedRequest<'_>) -> Result<(), ApiError> {
+pub(super) fn check_log_options(authorized: &AuthorizedRequest<'_>) -> Result<(), ApiError> {
     let mut problems = Problems::default();
     for (field, minimum, why) in [
         ("tailLines", 0, "must be greater than or equal to 0"),

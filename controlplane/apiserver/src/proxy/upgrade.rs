@@ -8,10 +8,11 @@ use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use http_body_util::Full;
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::handshake::derive_accept_key;
-use tokio_tungstenite::tungstenite::protocol::{Role, WebSocketConfig};
+use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
+use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 use tokio_tungstenite::tungstenite::{self, Message};
 use trierarch_api::{ApiError, Kind, Reason};
 
@@ -26,6 +27,8 @@ const FRAME_BYTES_MAX: usize = 32 * 1024;
 /// The size limit for incoming messages. Clients are expected to send only a close message.
 const MESSAGE_BYTES_MAX: usize = 64 * 1024;
 const READ_BUFFER_BYTES: usize = 4096;
+/// How long a client has to read the end of a log and close the connection.
+const LOG_CLOSE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 
 /// A WebSocket connection.
 type Socket = WebSocketStream<TokioIo<Upgraded>>;
@@ -148,7 +151,9 @@ async fn streaming_path(authorized: &AuthorizedRequest<'_>) -> Result<(agent::En
                 .unwrap_or_default()
                 .to_owned();
             agent::Located {
-                endpoint: Some(agent::endpoint(&snapshot, &node)?),
+                endpoint: (!node.is_empty())
+                    .then(|| agent::endpoint(&snapshot, &node))
+                    .transpose()?,
                 container: String::new(),
             }
         }
@@ -255,6 +260,7 @@ pub(crate) fn relay(response: hyper::Response<hyper::body::Incoming>) -> ApiResp
 
 /// Handles `GET` of `pods/NAME/log` over WebSocket.
 pub(crate) async fn log(authorized: &AuthorizedRequest<'_>) -> Result<ApiResponse, ApiError> {
+    agent::check_log_options(authorized)?;
     let stream = agent::log_stream(authorized).await?;
     accept(
         authorized.call,
@@ -277,7 +283,7 @@ pub(crate) async fn serve_watch(
     )
 }
 
-/// Accepts the WebSocket handshake with the first subprotocol in `offered` that the client requests. After the upgrade,
+/// Accepts the WebSocket handshake with the client's first subprotocol that is in `offered`. After the upgrade,
 /// `handler` is called with that subprotocol and the socket.
 fn accept<F>(call: &ApiRequest, offered: &[&'static str], handler: F) -> Result<ApiResponse, ApiError>
 where
@@ -298,7 +304,9 @@ where
     let chosen = if requested.is_empty() {
         offered.iter().find(|each| each.is_empty())
     } else {
-        offered.iter().find(|each| requested.contains(*each))
+        requested
+            .iter()
+            .find_map(|name| offered.iter().find(|each| **each == *name))
     };
     let chosen = *chosen.ok_or_else(|| ApiError::bad_request("websocket: none of the sub-protocols is supported"))?;
     let on_upgrade = move |client: Upgraded| {
@@ -330,20 +338,28 @@ where
 }
 
 /// Sends a byte stream as WebSocket messages until the stream ends or the client closes the socket.
-async fn send_frames(protocol: &'static str, mut socket: Socket, mut stream: agent::Bytestream) {
+async fn send_frames(
+    protocol: &'static str,
+    mut socket: WebSocketStream<impl AsyncRead + AsyncWrite + Unpin>,
+    mut stream: agent::Bytestream,
+) {
     use base64::Engine as _;
+    let encode = |part: Bytes| match protocol.starts_with("base64") {
+        true => Message::text(base64::engine::general_purpose::STANDARD.encode(part)),
+        false => Message::binary(part),
+    };
+
+    // An empty message signals that the connection is established.
+    if socket.send(encode(Bytes::new())).await.is_err() {
+        return;
+    }
     loop {
         tokio::select! {
             piece = stream.next() => match piece {
                 Some(Ok(mut bytes)) => {
                     while !bytes.is_empty() {
                         let part = bytes.split_to(bytes.len().min(FRAME_BYTES_MAX));
-                        let message = if protocol.starts_with("base64") {
-                            Message::text(base64::engine::general_purpose::STANDARD.encode(part))
-                        } else {
-                            Message::binary(part)
-                        };
-                        if socket.send(message).await.is_err() {
+                        if socket.send(encode(part)).await.is_err() {
                             return;
                         }
                     }
@@ -353,7 +369,28 @@ async fn send_frames(protocol: &'static str, mut socket: Socket, mut stream: age
             message = socket.next() => if !matches!(message, Some(Ok(message)) if !message.is_close()) { break },
         }
     }
-    let _ = socket.close(None).await;
+    drop(stream);
+    close(&mut socket, LOG_CLOSE_TIMEOUT).await;
+}
+
+/// Ends the output, and waits up to `timeout` for the client to close the connection. If the server closed first, a
+/// ping would reset the connection, and the client would lose the output that is still in socket buffers.
+async fn close(socket: &mut WebSocketStream<impl AsyncRead + AsyncWrite + Unpin>, timeout: Duration) {
+    let closing = async {
+        let frame = CloseFrame {
+            code: CloseCode::Normal,
+            reason: "".into(),
+        };
+        // If the client has closed first, sending fails, and the flush delivers the reply.
+        let _ = socket.send(Message::Close(Some(frame))).await;
+        let _ = socket.flush().await;
+
+        let connection = socket.get_mut();
+        let _ = connection.shutdown().await;
+        let mut discarded = vec![0; READ_BUFFER_BYTES];
+        while let Ok(1..) = connection.read(&mut discarded).await {}
+    };
+    let _ = tokio::time::timeout(timeout, closing).await;
 }
 
 /// Sends each watch event as one WebSocket message.
@@ -373,7 +410,8 @@ async fn send_events(mut socket: Socket, mut chunks: futures::stream::BoxStream<
             message = socket.next() => if !matches!(message, Some(Ok(message)) if !message.is_close()) { break },
         }
     }
-    let _ = socket.close(None).await;
+    drop(chunks);
+    close(&mut socket, timeout).await;
 }
 
 /// Writes a text message directly to the connection. The WebSocket library would copy it, and all watchers share the
@@ -435,5 +473,21 @@ mod tests {
         assert_eq!(text_frame_header(125), [0x81, 125]);
         assert_eq!(text_frame_header(126), [0x81, 126, 0, 126]);
         assert_eq!(text_frame_header(65_536), [0x81, 127, 0, 0, 0, 0, 0, 1, 0, 0]);
+    }
+
+    #[tokio::test]
+    async fn a_finished_log_waits_for_its_client() {
+        let (near, far) = tokio::io::duplex(READ_BUFFER_BYTES);
+        let mut client = WebSocketStream::from_raw_socket(near, Role::Client, None).await;
+        let server = WebSocketStream::from_raw_socket(far, Role::Server, None).await;
+        let log = futures::stream::iter([Ok(Bytes::from_static(b"hi"))]).boxed();
+
+        let mut sending = Box::pin(send_frames("base64.binary.k8s.io", server, log));
+        assert!((&mut sending).now_or_never().is_none());
+        client.send(Message::Ping(Bytes::new())).await.unwrap();
+
+        let (messages, ()) = tokio::join!(client.map(Result::unwrap).collect::<Vec<_>>(), sending);
+        assert_eq!(messages[..2], ["", "aGk="].map(Message::text));
+        assert!(matches!(&messages[2], Message::Close(Some(frame)) if frame.code == CloseCode::Normal));
     }
 }

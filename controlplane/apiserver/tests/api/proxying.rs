@@ -305,13 +305,21 @@ async fn logs_and_watches_are_served_over_websocket() {
             .expect("a socket")
             .0
     };
-    let mut log = open(&format!("{PODS}/p/log?container=c"), Some("binary.k8s.io")).await;
+    let mut log = open(
+        &format!("{PODS}/p/log?container=c&timestamps=True"),
+        Some("binary.k8s.io"),
+    )
+    .await;
+    assert!(log.next().await.expect("a greeting").expect("readable").is_empty());
     let message = tokio::time::timeout(TIMEOUT, log.next())
         .await
         .expect("in time")
         .expect("a message")
         .expect("readable");
-    assert_eq!(message, Message::binary("GET /containerLogs/default/p/c? 0\n"));
+    assert_eq!(
+        message,
+        Message::binary("GET /containerLogs/default/p/c?timestamps=true 0\n")
+    );
     let mut changes = open("/api/v1/namespaces/default/configmaps?watch=1", None).await;
     let object = json!({"metadata": {"name": "told"}, "data": {"a": "b".repeat(100_000)}});
     assert_eq!(
