@@ -442,19 +442,44 @@ pub(crate) mod streaming_remote {
 
 pub(crate) mod streaming_spdy_session {
     #[deprecated = "renamed to `serve_session`"]
-    pub use crate::streaming::spdy_session::serve_session as carry;
+    pub use self::serve_session as carry;
+    use crate::streaming::remote::{SessionChannels, SessionOptions};
+    use crate::streaming::spdy_session;
+
+    /// Serves an exec or attach session with version 4 of the protocol.
+    pub async fn serve_session<T>(io: T, options: SessionOptions, start: impl FnOnce() -> SessionChannels)
+    where
+        T: tokio::io::AsyncRead + tokio::io::AsyncWrite + Send + 'static,
+    {
+        spdy_session::serve(io, spdy_session::V4, options, start).await;
+    }
 }
 
 pub(crate) mod streaming_websocket {
     #[deprecated = "renamed to `serve_session`"]
     pub use self::serve_session as carry;
-    use crate::streaming::channels::Dialect;
-    use crate::streaming::remote::SessionChannels;
+    use crate::streaming::channels::{DIALECTS, Dialect};
+    use crate::streaming::remote::{SessionChannels, SessionOptions};
     use crate::streaming::websocket::{self, Socket};
 
     /// Serves an exec or attach session without unsolicited pongs.
     pub async fn serve_session(socket: Socket, session: SessionChannels, dialect: Dialect) {
-        websocket::serve(socket, session, dialect, false).await;
+        let requested = SessionOptions {
+            stdin: true,
+            stdout: true,
+            stderr: true,
+            ..SessionOptions::default()
+        };
+        websocket::serve(socket, session, &requested, dialect, false).await;
+    }
+
+    /// Serves a port-forward session with binary messages.
+    pub async fn forward_channels(
+        socket: tokio_tungstenite::WebSocketStream<impl tokio::io::AsyncRead + tokio::io::AsyncWrite + Unpin>,
+        ports: Vec<u16>,
+        dial: impl AsyncFn(u16) -> std::io::Result<tokio::net::TcpStream>,
+    ) {
+        websocket::forward_ports(socket, DIALECTS[1], ports, dial).await;
     }
 }
 

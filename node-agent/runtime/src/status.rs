@@ -96,6 +96,13 @@ pub struct UsageDetails {
     pub memory_swap_bytes: u64,
     /// The block devices that it has used. The list is empty with cgroup v1.
     pub disks: Vec<DiskIo>,
+    /// The CPU time that it may use in each period; `None` without a limit.
+    pub cpu_quota_us: Option<u64>,
+    pub cpu_period_us: u64,
+    /// With cgroup v2, this is derived from the coarser `cpu.weight`.
+    pub cpu_shares: u64,
+    /// The number of its processes that the OOM killer has ended.
+    pub oom_kills: u64,
 }
 
 /// A container's I/O on one block device.

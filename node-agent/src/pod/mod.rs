@@ -2,6 +2,7 @@
 
 pub mod backoff;
 pub mod containers;
+pub(crate) mod disk_usage;
 pub(crate) mod eviction_signal;
 pub mod host_path;
 pub(crate) mod id_ranges;

@@ -25,4 +25,4 @@ pub(crate) use self::auth::unauthorized;
 use self::auth::{access, authorizer, reviewed_stream};
 pub use self::protocols::{channels, spdy, spdy_session, tunnel, websocket};
 pub use self::usage::stats;
-use self::usage::{rates, series};
+use self::usage::{disk, rates, series};

@@ -26,6 +26,7 @@ use trierarch_supervision::{ComponentList, Reporter};
 
 use super::access::{Peer, required_permission};
 use super::authorizer::Authorizer;
+use super::disk::DiskStats;
 use super::logs::{self, LogOptions};
 use super::rates::{Rates, WINDOW_MIN};
 use super::remote::{self, SessionOptions};
@@ -108,6 +109,7 @@ pub(crate) struct Server {
     pods: Reflector<Pod>,
     authorizer: Arc<Authorizer>,
     rates: parking_lot::Mutex<Rates>,
+    disk: DiskStats,
     diagnostics_turns: tokio::sync::Semaphore,
     probe_turns: tokio::sync::Semaphore,
 }
@@ -226,6 +228,7 @@ impl Server {
             pods,
             authorizer: Arc::new(authorizer),
             rates: parking_lot::Mutex::default(),
+            disk: DiskStats::default(),
             diagnostics_turns: tokio::sync::Semaphore::new(CONCURRENT_DIAGNOSTICS_MAX),
             probe_turns: tokio::sync::Semaphore::new(super::diagnostics::pod_paths::CONCURRENT_MAX),
         })
@@ -339,10 +342,7 @@ impl Server {
                     .collect();
                 json_response(&json!({"kind": "PodList", "apiVersion": "v1", "metadata": {}, "items": items}))
             }
-            ["stats", "summary"] => self.summary_with_rates().await.map_or_else(
-                |e| text_response(StatusCode::INTERNAL_SERVER_ERROR, e.to_string()),
-                |v| json_response(&v),
-            ),
+            ["stats", "summary"] => self.summary(&query_of(&request)).await,
             ["metrics"] => {
                 // The agent's own metrics end with the gauge `trierarch_live_objects`, to which the proxy's series are
                 // appended.
@@ -390,6 +390,21 @@ impl Server {
             ["portForward", namespace, pod, ..] => self.port_forward(namespace, pod, request).await,
             _ => text_response(StatusCode::NOT_FOUND, "404 page not found\n"),
         }
+    }
+
+    async fn summary(&self, query: &[(String, String)]) -> Response<Body> {
+        let mut summary = match self.summary_with_rates().await {
+            Ok(summary) => summary,
+            Err(error) => return text_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+        };
+
+        let skips_disk = query
+            .iter()
+            .any(|(name, value)| name == "only_cpu_and_memory" && value == "true");
+        if !skips_disk && let Err(error) = self.disk.add(&mut summary, &self.context, &self.pods).await {
+            return text_response(StatusCode::INTERNAL_SERVER_ERROR, error.to_string());
+        }
+        json_response(&summary)
     }
 
     async fn summary_with_rates(&self) -> Result<serde_json::Value, tokio::task::JoinError> {
@@ -584,6 +599,8 @@ impl Server {
             return text_response(StatusCode::NOT_FOUND, format!("container not found ({container:?})"));
         };
         let mut options = SessionOptions::parse(&query_of(&request));
+        // The client opens the streams that it has requested, whether or not the container has a terminal.
+        let requested = options.clone();
         if attach {
             options.command.clear();
             options.tty = running.spec.tty;
@@ -617,7 +634,7 @@ impl Server {
                                 tokio::time::sleep(delay).await;
                             }
                             let socket = websocket::accept(upgraded).await;
-                            websocket::serve(socket, session, dialect, needs_pongs).await
+                            websocket::serve(socket, session, &requested, dialect, needs_pongs).await
                         }
                         Err(error) => tracing::debug!(%error, "Could not upgrade a connection"),
                     }
@@ -630,19 +647,13 @@ impl Server {
                     .find(|p| spdy_session::REMOTE_PROTOCOLS.contains(&p.as_str()))
                     .cloned()
                 else {
-                    return text_response(
-                        StatusCode::FORBIDDEN,
-                        format!(
-                            "unable to upgrade: unable to negotiate protocol: client supports {offered:?}, server supports {:?}",
-                            spdy_session::REMOTE_PROTOCOLS
-                        ),
-                    );
+                    return spdy_refusal(&offered);
                 };
                 let response = spdy_response(&protocol);
                 task::spawn(async move {
                     match hyper::upgrade::on(request).await {
                         Ok(upgraded) => {
-                            spdy_session::serve_session(TokioIo::new(upgraded), options.clone(), move || {
+                            spdy_session::serve(TokioIo::new(upgraded), &protocol, requested, move || {
                                 remote::start(runtime, running.id, options)
                             })
                             .await
@@ -679,28 +690,28 @@ impl Server {
         };
         match upgrade_of(request.headers()) {
             Some(Upgrade::WebSocket { key, offered }) => {
-                let supported: &[&'static str] = &["SPDY/3.1+portforward.k8s.io", "v4.channel.k8s.io"];
-                let Some(protocol) = channels::choose(offered.split(','), supported) else {
+                let tunnel = channels::choose(offered.split(','), &[super::tunnel::PROTOCOL]);
+                let dialect = channels::Dialect::choose_for_ports(&offered).filter(|_| tunnel.is_none());
+                let Some(protocol) = dialect.map(|dialect| dialect.protocol).or(tunnel) else {
                     return text_response(
                         StatusCode::BAD_REQUEST,
                         format!("unable to upgrade: no supported sub-protocol in {offered:?}"),
                     );
                 };
-                let ports: Vec<u16> = query
-                    .iter()
-                    .filter(|(n, _)| n == "ports" || n == "port")
-                    .flat_map(|(_, v)| v.split(',').filter_map(|p| p.parse().ok()).collect::<Vec<_>>())
-                    .collect();
+                let ports = match dialect.map(|dialect| dialect.parse_ports(&query)).transpose() {
+                    Ok(ports) => ports,
+                    Err(message) => return text_response(StatusCode::BAD_REQUEST, message),
+                };
                 let response = websocket_response(&key, protocol);
                 task::spawn(async move {
                     let Ok(upgraded) = hyper::upgrade::on(request).await else {
                         return;
                     };
                     let socket = websocket::accept(upgraded).await;
-                    if protocol.starts_with("SPDY") {
-                        spdy_session::forward(super::tunnel::byte_stream(socket), dial).await;
+                    if let Some((dialect, ports)) = dialect.zip(ports) {
+                        websocket::forward_ports(socket, dialect, ports, async move |port| dial(port).await).await;
                     } else {
-                        websocket::forward_channels(socket, ports, async move |port| dial(port).await).await;
+                        spdy_session::forward(super::tunnel::byte_stream(socket), dial).await;
                     }
                 });
                 response
@@ -827,6 +838,28 @@ fn spdy_response(protocol: &str) -> Response<Body> {
     let mut response = switching_protocols("SPDY/3.1");
     if let Ok(protocol) = http::HeaderValue::from_str(protocol) {
         response.headers_mut().insert("x-stream-protocol-version", protocol);
+    }
+    response
+}
+
+/// Refuses an exec or attach request that offers no supported protocol.
+fn spdy_refusal(offered: &[String]) -> Response<Body> {
+    if offered.iter().all(String::is_empty) {
+        let message = "unable to upgrade: header X-Stream-Protocol-Version names no protocol";
+        return text_response(StatusCode::BAD_REQUEST, message);
+    }
+
+    let message = format!(
+        "unable to upgrade: unable to negotiate protocol: client supports [{}], server accepts [{}]",
+        offered.join(" "),
+        spdy_session::REMOTE_PROTOCOLS.join(" ")
+    );
+    let mut response = text_response(StatusCode::FORBIDDEN, message);
+    for protocol in spdy_session::REMOTE_PROTOCOLS {
+        let value = http::HeaderValue::from_static(protocol);
+        response
+            .headers_mut()
+            .append("x-accepted-stream-protocol-versions", value);
     }
     response
 }

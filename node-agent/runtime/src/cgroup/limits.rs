@@ -145,6 +145,15 @@ fn weight(shares: u64) -> u64 {
     10_f64.powf((log2_shares - 1.0) * (log2_shares + 126.0) / 612.0).ceil() as u64
 }
 
+/// Returns the most `cpu.shares` that give a container this `cpu.weight`, by binary search.
+pub(super) fn shares_of_weight(target: u64) -> u64 {
+    let most = (0..=18).rev().fold(0_u64, |shares, bit| {
+        let more = shares | (1 << bit);
+        if weight(more) <= target { more } else { shares }
+    });
+    most.min(262_144)
+}
+
 /// Converts a group's `cpu.shares` to `cpu.weight` as the kubelet does. The function is linear, so that busy pods get CPU
 /// time in proportion to their requests.
 fn group_weight(shares: u64) -> u64 {

@@ -152,7 +152,7 @@ impl Cgroups {
             .filter(|_| self.mode == CgroupMode::V1)
     }
 
-    fn full_path(&self, path: &str) -> String {
+    pub(crate) fn full_path(&self, path: &str) -> String {
         format!("{}/{}", self.parent, path.trim_matches('/'))
     }
 

@@ -284,6 +284,20 @@ impl Runtime {
         Ok(self.inner.cgroups.stats(&Inner::container_cgroup(&sandbox.spec, id)))
     }
 
+    /// Internal: returns the path in the cgroup hierarchy of a sandbox, or of one of its containers.
+    #[doc(hidden)]
+    pub fn cgroup_path(&self, sandbox_id: &str, container_id: Option<&str>) -> Option<String> {
+        let sandbox = self.inner.sandbox(sandbox_id).ok()?;
+        let path = match container_id {
+            Some(id) => Inner::container_cgroup(&sandbox.spec, id),
+            None => Inner::sandbox_cgroup(&sandbox.spec),
+        };
+        Some(format!(
+            "/{}",
+            self.inner.cgroups.full_path(&path).trim_start_matches('/')
+        ))
+    }
+
     /// Returns a container's CPU throttling, page cache, swap and disk I/O.
     ///
     /// # Errors

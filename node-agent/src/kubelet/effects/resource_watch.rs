@@ -2,14 +2,13 @@
 //! selects.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use tokio::time::Instant;
 use trierarch_client::Reflector;
-use trierarch_runtime::{ContainerStatus, SandboxState, trees};
+use trierarch_runtime::SandboxState;
 use trierarch_supervision::{self as supervision, Component, StartError};
 
 use super::reclaim::reclaim;
@@ -21,10 +20,11 @@ use crate::kubelet::decide::eviction::{PodUse, Shortage, to_evict};
 use crate::kubelet::messages::EvictPod;
 use crate::kubelet::spec::resources;
 use crate::node::status::{Machine, is_low_on_disk, node_health, read_memory_and_disk};
+use crate::pod::disk_usage::PodDiskUsage;
 use crate::pod::observed::PodFailure;
+use crate::pod::runs;
 use crate::pod::saved;
 use crate::pod::usage::Usage;
-use crate::pod::{quantity, runs};
 use crate::storage::usage::has_disk_pressure;
 use crate::task;
 use crate::{clock, storage};
@@ -310,113 +310,26 @@ fn measure_usage<'a>(context: &Context, pods: &'a [Arc<Pod>], has_pressure: bool
                 .find(|s| s.spec.labels.get(runs::POD_UID).is_some_and(|label| label == uid));
             let stats = sandbox.and_then(|s| usage.of_sandbox(&s.id)).unwrap_or_default();
             let measured = if has_pressure || has_disk_limit(pod) {
-                measure_disk(context, pod, uid, &containers)
+                PodDiskUsage::measure(context, pod, &containers)
             } else {
                 PodDiskUsage::default()
             };
             PodUse {
                 pod,
                 memory_bytes: i64::try_from(stats.memory_working_set_bytes).unwrap_or(i64::MAX),
-                disk_bytes: measured.bytes,
-                container_disk_bytes: measured.by_container,
+                disk_bytes: measured.bytes(),
+                container_disk_bytes: measured.by_container(),
                 over_limit: measured.over_limit,
             }
         })
         .collect()
 }
 
-#[derive(Default)]
-struct PodDiskUsage {
-    bytes: i64,
-    by_container: BTreeMap<String, i64>,
-    over_limit: Vec<(String, String)>,
-}
-
-/// Measures the disk usage of a pod's writable layers, logs and `emptyDir` volumes.
-fn measure_disk(context: &Context, pod: &Pod, uid: &str, containers: &[ContainerStatus]) -> PodDiskUsage {
-    let pod_containers = containers
-        .iter()
-        .filter(|c| c.spec.labels.get(runs::POD_UID).is_some_and(|label| label == uid));
-    let mut runs: Vec<&ContainerStatus> = pod_containers.collect();
-    runs.sort_by_key(|run| std::cmp::Reverse(run.created_at));
-    let mut of_containers = BTreeMap::new();
-    for run in runs {
-        // Only a container's newest run counts, because the container cannot access what an earlier run wrote.
-        let Some(name) = run
-            .spec
-            .labels
-            .get(runs::CONTAINER_NAME)
-            .filter(|name| !of_containers.contains_key(*name))
-        else {
-            continue;
-        };
-        let layer = used_bytes(&context.config.data_dir.join("containers").join(&run.id));
-        of_containers.insert(
-            name.clone(),
-            layer.saturating_add(used_bytes(&context.log_dir(pod).join(name))),
-        );
-    }
-    let mut bytes = of_containers.values().copied().fold(0, i64::saturating_add);
-    let dirs = context.volume_dirs(uid);
-    let volumes: Vec<(String, PathBuf, Option<String>)> = pod
-        .spec
-        .iter()
-        .flat_map(|s| s.volumes.iter().flatten())
-        .filter_map(|v| {
-            let empty = v.empty_dir.as_ref()?;
-            let limit = empty
-                .size_limit
-                .as_ref()
-                .filter(|limit| quantity::units(limit) > 0)
-                .map(|limit| limit.0.clone());
-            // The kernel enforces the limits of memory-backed volumes.
-            empty
-                .medium
-                .as_deref()
-                .is_none_or(str::is_empty)
-                .then(|| (v.name.clone(), dirs.path(v), limit))
-        })
-        .collect();
-    let mut over_limit = Vec::new();
-    for (name, path, limit) in volumes {
-        let used = used_bytes(&path);
-        bytes = bytes.saturating_add(used);
-        if let Some(limit) = limit.filter(|limit| {
-            used > quantity::units(&k8s_openapi::apimachinery::pkg::api::resource::Quantity(limit.clone()))
-        }) {
-            over_limit.push((name, limit));
-        }
-    }
-    PodDiskUsage {
-        bytes,
-        by_container: of_containers,
-        over_limit,
-    }
-}
-
-fn used_bytes(path: &Path) -> i64 {
-    i64::try_from(trees::used_bytes(path)).unwrap_or(i64::MAX)
-}
-
 #[cfg(test)]
 mod tests {
-    use std::fs;
-
     use serde_json::json;
 
     use super::*;
-
-    #[test]
-    fn files_count_by_their_disk_usage() {
-        let dir = tempfile::tempdir().unwrap();
-        fs::create_dir(dir.path().join("d")).unwrap();
-        let before = used_bytes(dir.path());
-        fs::write(dir.path().join("d/f"), vec![1; 1 << 20]).unwrap();
-        std::os::unix::fs::symlink("/", dir.path().join("out")).unwrap();
-        let grown = used_bytes(dir.path()) - before;
-        assert!((1 << 20..1 << 21).contains(&grown), "{grown}");
-        assert_eq!(used_bytes(&dir.path().join("none")), 0);
-    }
 
     #[test]
     fn only_pods_with_limits_are_measured() {

@@ -34,7 +34,7 @@ pub struct Dialect {
     pub status: bool,
 }
 
-/// The dialects of exec and attach in order of preference.
+/// The dialects of exec and attach, newest first.
 pub const DIALECTS: &[Dialect] = &[
     Dialect {
         protocol: "v5.channel.k8s.io",
@@ -69,12 +69,43 @@ pub const DIALECTS: &[Dialect] = &[
 ];
 
 impl Dialect {
-    /// Selects the preferred sub-protocol from the header's comma-separated list. An empty list selects the oldest one.
+    /// Selects a sub-protocol from the header's comma-separated list: version 5, or else the first that is supported.
+    /// An empty list selects the oldest one.
     pub fn choose(offered: &str) -> Option<Self> {
-        DIALECTS
-            .iter()
-            .copied()
-            .find(|dialect| offered.split(',').any(|o| o.trim() == dialect.protocol))
+        let supported = offered.split(',').filter_map(Self::named);
+        supported.min_by_key(|dialect| *dialect != DIALECTS[0])
+    }
+
+    /// Selects the first sub-protocol in the list that port forwarding supports.
+    pub(crate) fn choose_for_ports(offered: &str) -> Option<Self> {
+        let mut known = offered.split(',').filter_map(Self::named);
+        known.find(|dialect| dialect.protocol.is_empty() || dialect.protocol.starts_with("v4."))
+    }
+
+    fn named(name: &str) -> Option<Self> {
+        DIALECTS.iter().copied().find(|dialect| dialect.protocol == name.trim())
+    }
+
+    /// Parses the ports of a port-forward request. The error is the message for the client.
+    pub(crate) fn parse_ports(&self, query: &[(String, String)]) -> Result<Vec<u16>, String> {
+        let lists = query.iter().filter(|(name, _)| name == "ports" || name == "port");
+        let parse = |text: &str| match text.parse::<u16>() {
+            Ok(0) => Err(format!("port {text:?} must be > 0")),
+            Ok(port) => Ok(port),
+            Err(error) => Err(format!("unable to parse {text:?} as a port: {error}")),
+        };
+        let ports: Vec<u16> = lists
+            .flat_map(|(_, list)| list.split(','))
+            .map(parse)
+            .collect::<Result<_, _>>()?;
+
+        // A port takes two channels. A channel's number is one byte, or one ASCII character from `0` on.
+        let ports_max = if self.base64 { 40 } else { 128 };
+        match ports.len() {
+            0 => Err(r#"query parameter "port" is required"#.to_owned()),
+            count if count > ports_max => Err(format!("a session can forward at most {ports_max} ports")),
+            _ => Ok(ports),
+        }
     }
 
     /// Like [`Dialect::choose`], but prefers [`FROM_START`] if it is allowed.
@@ -110,11 +141,16 @@ impl Dialect {
 
     /// Returns the final message for the error channel, if the sub-protocol sends one for this status.
     pub fn final_message(&self, status: &Value) -> Option<Vec<u8>> {
-        if self.status {
-            return Some(status.to_string().into_bytes());
-        }
-        (status["status"] != "Success").then(|| status["message"].as_str().unwrap_or_default().as_bytes().to_vec())
+        encode_status(status, self.status)
     }
+}
+
+/// Encodes a session's result as JSON or, for protocols before version 4, as the text of a failure.
+pub(crate) fn encode_status(status: &Value, as_json: bool) -> Option<Vec<u8>> {
+    if as_json {
+        return Some(status.to_string().into_bytes());
+    }
+    (status["status"] != "Success").then(|| status["message"].as_str().unwrap_or_default().as_bytes().to_vec())
 }
 
 /// An encoded WebSocket message.
@@ -145,13 +181,27 @@ pub fn exit_status(code: i32) -> Value {
 
 /// Returns the `Status` for the error channel when the process could not be run.
 pub fn failure(message: &str) -> Value {
-    json!({"metadata": {}, "status": "Failure", "message": message, "reason": "InternalError", "details": {"causes": [{"message": message}]}, "code": 500})
+    json!({"metadata": {}, "status": "Failure", "message": format!("Internal error occurred: {message}"),
+        "reason": "InternalError", "details": {"causes": [{"message": message}]}, "code": 500})
 }
 
-/// Parses a resize message into the terminal's width and height.
+/// Returns the text for the error channel of a port that could not be reached.
+pub(crate) fn forwarding_failure(port: u16, reason: &std::io::Error) -> String {
+    format!("error forwarding port {port} to pod: failed to connect to localhost:{port} inside namespace: {reason}")
+}
+
+/// Parses a resize message into the terminal's width and height. As with Go's decoder, the case of the names does not
+/// matter, and a message may hold several sizes, of which the last one stays.
 pub fn parse_size(message: &[u8]) -> Option<(u16, u16)> {
-    let value: Value = serde_json::from_slice(message.get(..SIZE_BYTES_MAX).unwrap_or(message)).ok()?;
-    let get = |name: &str| value[name].as_u64().and_then(|n| u16::try_from(n).ok());
+    let sizes = serde_json::Deserializer::from_slice(message.get(..SIZE_BYTES_MAX).unwrap_or(message));
+    let size = sizes.into_iter::<Value>().map_while(Result::ok).last()?;
+    let get = |name: &str| {
+        let (_, value) = size
+            .as_object()?
+            .iter()
+            .find(|(key, _)| key.eq_ignore_ascii_case(name))?;
+        u16::try_from(value.as_u64()?).ok()
+    };
     Some((get("Width")?, get("Height")?))
 }
 
@@ -160,7 +210,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn negotiation_prefers_the_newest() {
+    fn negotiation_prefers_version_5() {
         let choose = |offered: &str| Dialect::choose(offered).map(|d| d.protocol);
         assert_eq!(
             choose("channel.k8s.io, v4.channel.k8s.io, v5.channel.k8s.io"),
@@ -232,6 +282,33 @@ mod tests {
         assert_eq!(
             [chosen(&both, true), chosen(&both, false), chosen(standard, true)],
             [Some(FROM_START), Some(standard), Some(standard)]
+        );
+    }
+
+    #[test]
+    fn the_client_orders_the_older_versions() {
+        let offered = "other, channel.k8s.io, v4.base64.channel.k8s.io, v4.channel.k8s.io";
+        assert_eq!(Dialect::choose(offered).unwrap().protocol, "channel.k8s.io");
+        assert!(Dialect::choose_for_ports(offered).unwrap().base64);
+        assert_eq!(Dialect::choose_for_ports("v5.channel.k8s.io"), None);
+    }
+
+    #[test]
+    fn every_port_must_be_valid() {
+        let dialect = Dialect::choose_for_ports("").unwrap();
+        let parse = |list: &str| dialect.parse_ports(&[("port".to_owned(), list.to_owned())]);
+        assert_eq!(parse("80,443"), Ok(vec![80, 443]));
+        for list in ["", "0", "http,80", "65536", &["80"; 129].join(",")] {
+            assert!(parse(list).is_err(), "{list}");
+        }
+        assert!(dialect.parse_ports(&[]).is_err());
+    }
+
+    #[test]
+    fn the_last_size_counts_in_any_case() {
+        assert_eq!(
+            parse_size(br#"{"Width":1,"Height":2} {"width":3,"height":4}"#),
+            Some((3, 4))
         );
     }
 }

@@ -17,9 +17,12 @@ use crate::streaming::spdy::{Decoder, Encoder, Frame, Headers};
 pub use crate::deprecated::streaming_spdy_session::*;
 use crate::task;
 
-/// The exec and attach protocols that are supported over SPDY. v5 exists only over WebSockets, and v1 to v3 are
-/// obsolete.
-pub const REMOTE_PROTOCOLS: &[&str] = &["v4.channel.k8s.io"];
+/// The exec and attach protocols that are supported over SPDY. v5 exists only over WebSockets.
+pub const REMOTE_PROTOCOLS: &[&str] = &[V4, V3, "v2.channel.k8s.io", "channel.k8s.io"];
+/// The version that adds the stream for a terminal's size.
+const V3: &str = "v3.channel.k8s.io";
+/// The version that reports the result as a `Status`.
+pub(crate) const V4: &str = "v4.channel.k8s.io";
 /// Bytes per data frame.
 const CHUNK: usize = 32 * 1024;
 /// How long a client may take to open the streams that it announced. Spec: kubelet, streamCreationTimeout.
@@ -82,7 +85,7 @@ fn header<'a>(headers: &'a Headers, name: &str) -> &'a str {
 
 /// Serves an exec or attach session: waits for the streams that the client announced, then connects them to the
 /// process.
-pub async fn serve_session<T>(io: T, options: SessionOptions, start: impl FnOnce() -> SessionChannels)
+pub(crate) async fn serve<T>(io: T, protocol: &str, options: SessionOptions, start: impl FnOnce() -> SessionChannels)
 where
     T: AsyncRead + AsyncWrite + Send + 'static,
 {
@@ -96,7 +99,7 @@ where
     expected.extend(options.stdin.then_some("stdin"));
     expected.extend(options.stdout.then_some("stdout"));
     expected.extend((options.stderr && !options.tty).then_some("stderr"));
-    expected.extend(options.tty.then_some("resize"));
+    expected.extend((options.tty && matches!(protocol, V3 | V4)).then_some("resize"));
     let mut streams: HashMap<String, u32> = HashMap::new();
     let mut early_frames = Vec::new();
     let mut early_bytes = 0;
@@ -135,7 +138,7 @@ where
         }
     }
     if let Some(status) = relay(&mut writer, &mut frames, &streams, early_frames, start()).await {
-        finish(&mut writer, &streams, &status).await;
+        finish(&mut writer, &streams, channels::encode_status(&status, protocol == V4)).await;
         while let Ok(Some(_discarded)) = tokio::time::timeout(CLOSE_TIMEOUT, frames.recv()).await {}
     }
 }
@@ -213,14 +216,14 @@ async fn deliver(names: &HashMap<u32, String>, frame: Frame, input: &mpsc::Sende
     }
 }
 
-async fn finish<T: AsyncWrite>(writer: &mut Writer<T>, streams: &HashMap<String, u32>, status: &serde_json::Value) {
+async fn finish<T: AsyncWrite>(writer: &mut Writer<T>, streams: &HashMap<String, u32>, status: Option<Vec<u8>>) {
     let end = async {
-        if let Some(id) = streams.get("error") {
+        if let Some((id, data)) = streams.get("error").zip(status) {
             writer
                 .send(&Frame::Data {
                     id: *id,
                     fin: false,
-                    data: status.to_string().into_bytes(),
+                    data,
                 })
                 .await?;
         }
@@ -348,9 +351,7 @@ async fn forward_connection(
     let tcp = match dial.await {
         Ok(tcp) => tcp,
         Err(reason) => {
-            let message = format!(
-                "error forwarding port {port} to pod: failed to connect to localhost:{port} inside namespace: {reason}"
-            );
+            let message = channels::forwarding_failure(port, &reason);
             let _ = events.send(ForwardEvent::Failed { data, error, message }).await;
             return;
         }
@@ -600,5 +601,26 @@ mod tests {
         assert!(!session.is_finished(), "the client closes the connection");
         drop(client);
         session.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn version_2_has_no_resize_stream_and_reports_text() {
+        let (mut client, server) = duplex(65_536);
+        let options = SessionOptions {
+            tty: true,
+            ..SessionOptions::default()
+        };
+        let lost = || SessionChannels {
+            input: mpsc::channel(1).0,
+            output: mpsc::channel(1).1,
+        };
+        tokio::spawn(serve(server, "v2.channel.k8s.io", options, lost));
+        let opening = Encoder::default().encode(&stream(1, &[("streamtype", "error")]));
+        client.write_all(&opening.unwrap()).await.unwrap();
+
+        let mut decoder = Decoder::default();
+        next(&mut decoder, &mut client).await;
+        let result = next(&mut decoder, &mut client).await;
+        assert!(matches!(result, Frame::Data { data, .. } if data.starts_with(b"Internal error")));
     }
 }

@@ -5,10 +5,12 @@ use futures::{SinkExt, StreamExt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio_tungstenite::tungstenite::Message;
 
-use crate::streaming::websocket::Socket;
+use crate::streaming::websocket::{Socket, normal_close};
 
 use crate::task;
 
+/// The name of the sub-protocol.
+pub(crate) const PROTOCOL: &str = "SPDY/3.1+portforward.k8s.io";
 const BUFFER: usize = 64 * 1024;
 
 /// Returns a bidirectional byte stream whose data travels in the socket's binary messages.
@@ -34,7 +36,7 @@ pub fn byte_stream(socket: Socket) -> DuplexStream {
                     return;
                 }
             }
-            let _ = sink.send(Message::Close(None)).await;
+            let _ = sink.send(normal_close()).await;
         };
         // When one direction closes, the other normally follows. The timeout covers a client that ignores the close.
         let (incoming, outgoing) = (std::pin::pin!(incoming), std::pin::pin!(outgoing));

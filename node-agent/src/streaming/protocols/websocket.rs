@@ -16,8 +16,8 @@ use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig
 
 pub use crate::deprecated::streaming_websocket::*;
 use crate::live;
-use crate::streaming::channels::{self, CLOSE, Dialect, ERROR, Encoded, RESIZE, STDIN};
-use crate::streaming::remote::{CHUNK, CLOSE_TIMEOUT, In, Out, SessionChannels};
+use crate::streaming::channels::{self, CLOSE, Dialect, ERROR, Encoded, RESIZE, STDERR, STDIN, STDOUT};
+use crate::streaming::remote::{CHUNK, CLOSE_TIMEOUT, In, Out, SessionChannels, SessionOptions};
 use crate::task::Task;
 
 /// The maximum size of a message. Clients send standard input in chunks of a few kilobytes, or all available input at
@@ -40,18 +40,11 @@ pub async fn accept(upgraded: Upgraded) -> Socket {
 }
 
 /// Returns a close frame with the normal code. Clients treat any other code, or none, as a failure.
-fn normal_close() -> Message {
+pub(super) fn normal_close() -> Message {
     Message::Close(Some(CloseFrame {
         code: CloseCode::Normal,
         reason: "".into(),
     }))
-}
-
-fn channel_message(channel: u8, data: &[u8]) -> Message {
-    let mut message = Vec::with_capacity(data.len() + 1);
-    message.push(channel);
-    message.extend_from_slice(data);
-    Message::binary(message)
 }
 
 fn message(dialect: Dialect, channel: u8, data: &[u8]) -> Message {
@@ -59,6 +52,22 @@ fn message(dialect: Dialect, channel: u8, data: &[u8]) -> Message {
         Encoded::Binary(bytes) => Message::binary(bytes),
         Encoded::Text(text) => Message::text(text),
     }
+}
+
+/// Returns the channel and content of a data message.
+fn decode(dialect: Dialect, message: &Message) -> Option<(u8, bytes::Bytes)> {
+    match message {
+        Message::Binary(data) => dialect.decode(data),
+        Message::Text(text) => dialect.decode(text.as_ref()),
+        _ => None,
+    }
+}
+
+/// Returns the channels that the client reads, in ascending order.
+fn output_channels(requested: &SessionOptions) -> Vec<u8> {
+    let stdout = requested.stdout.then_some(STDOUT);
+    let stderr = (requested.stderr && !requested.tty).then_some(STDERR);
+    stdout.into_iter().chain(stderr).chain([ERROR]).collect()
 }
 
 /// Returns how long the first message to a client must wait.
@@ -85,26 +94,25 @@ pub(crate) fn needs_pongs(headers: &http::HeaderMap) -> bool {
 pub(crate) async fn serve(
     socket: WebSocketStream<impl AsyncRead + AsyncWrite + Unpin>,
     session: SessionChannels,
+    requested: &SessionOptions,
     dialect: Dialect,
     needs_pongs: bool,
 ) {
     let (mut sink, mut stream) = socket.split();
     let SessionChannels { input, mut output } = session;
-    // An empty message signals that the connection is established. Every client has the error channel, whichever
-    // streams it requested.
-    if sink.send(message(dialect, ERROR, b"")).await.is_err() {
+    let readable = output_channels(requested);
+
+    // An empty message signals that the connection is established. Some clients take any message on the error channel
+    // for the final status, so that channel is the last choice.
+    if sink.send(message(dialect, readable[0], b"")).await.is_err() {
         return;
     }
     let reading = async {
-        while let Some(Ok(message)) = stream.next().await {
-            let decoded = match &message {
-                Message::Binary(data) => dialect.decode(data),
-                Message::Text(text) => dialect.decode(text.as_ref()),
-                Message::Close(_) => break,
-                _ => continue,
-            };
-            let event = match decoded {
-                Some((STDIN, mut rest)) if !rest.is_empty() => {
+        while let Some(Ok(message)) = stream.next().await
+            && !message.is_close()
+        {
+            let event = match decode(dialect, &message) {
+                Some((STDIN, mut rest)) if requested.stdin && !rest.is_empty() => {
                     // Queue small chunks that share the message's memory. The next message is read only once all chunks
                     // are queued.
                     while rest.len() > CHUNK {
@@ -129,6 +137,7 @@ pub(crate) async fn serve(
         let mut bytes_since_pong = 0;
         while let Some(out) = output.recv().await {
             let (outgoing, is_last) = match out {
+                Out::Data(channel, _) if !readable.contains(&channel) => continue,
                 Out::Data(channel, data) => (Some(message(dialect, channel, &data)), false),
                 Out::Status(status) => (
                     dialect
@@ -178,8 +187,9 @@ async fn close<T: AsyncRead + AsyncWrite + Unpin>(
 
 /// Serves a port-forward session with two channels per port, data and error. The first message on each channel holds
 /// the port number. The session ends when the client disconnects, or when the connections to all ports have ended.
-pub async fn forward_channels(
+pub(crate) async fn forward_ports(
     socket: WebSocketStream<impl AsyncRead + AsyncWrite + Unpin>,
+    dialect: Dialect,
     ports: Vec<u16>,
     dial: impl AsyncFn(u16) -> std::io::Result<tokio::net::TcpStream>,
 ) {
@@ -191,21 +201,24 @@ pub async fn forward_channels(
             return;
         };
         for channel in [data_channel, data_channel + 1] {
-            if sink.send(channel_message(channel, &port.to_le_bytes())).await.is_err() {
+            if sink.send(message(dialect, channel, &port.to_le_bytes())).await.is_err() {
                 return;
             }
         }
-        match dial(*port).await {
+    }
+
+    // Clients expect the numbers of all ports before any error.
+    for (data_channel, port) in (0..=u8::MAX).step_by(2).zip(ports) {
+        match dial(port).await {
             Ok(tcp) => {
                 let (read, write) = tcp.into_split();
                 writers.push(Some(write));
-                readers.push(Task::spawn(read_port(read, data_channel, to_client.clone())));
+                readers.push(Task::spawn(read_port(read, dialect, data_channel, to_client.clone())));
             }
             Err(error) => {
                 writers.push(None);
-                let _ = sink
-                    .send(channel_message(data_channel + 1, error.to_string().as_bytes()))
-                    .await;
+                let text = channels::forwarding_failure(port, &error);
+                let _ = sink.send(message(dialect, data_channel + 1, text.as_bytes())).await;
             }
         }
     }
@@ -220,12 +233,11 @@ pub async fn forward_channels(
         while let Some(Ok(message)) = stream.next().await
             && !message.is_close()
         {
-            if let Message::Binary(data) = message
-                && let Some((channel, rest)) = data.split_first()
+            if let Some((channel, rest)) = decode(dialect, &message)
                 && channel % 2 == 0
                 && let Some(connection) = writers.get_mut(usize::from(channel / 2))
                 && let Some(writer) = connection
-                && writer.write_all(rest).await.is_err()
+                && writer.write_all(&rest).await.is_err()
             {
                 *connection = None;
             }
@@ -239,11 +251,14 @@ pub async fn forward_channels(
     close(sink, stream).await;
 }
 
-async fn read_port(mut connection: OwnedReadHalf, channel: u8, to_client: mpsc::Sender<Message>) {
+async fn read_port(mut connection: OwnedReadHalf, dialect: Dialect, channel: u8, to_client: mpsc::Sender<Message>) {
     let _counted = live::FORWARDED_CONNECTIONS.count();
     let mut buffer = vec![0; CHUNK];
     while let Ok(count @ 1..) = connection.read(&mut buffer).await
-        && to_client.send(channel_message(channel, &buffer[..count])).await.is_ok()
+        && to_client
+            .send(message(dialect, channel, &buffer[..count]))
+            .await
+            .is_ok()
     {}
 }
 
@@ -253,6 +268,10 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
+
+    fn channel_message(channel: u8, data: &[u8]) -> Message {
+        Message::binary([&[channel], data].concat())
+    }
 
     async fn connect() -> [WebSocketStream<DuplexStream>; 2] {
         let (client, server) = tokio::io::duplex(CHUNK);
@@ -315,21 +334,62 @@ mod tests {
             let (input, _inputs) = mpsc::channel(1);
             let (outputs, output) = mpsc::channel(2);
             let data = vec![7; PONG_INTERVAL_BYTES];
-            outputs
-                .send(Out::Data(channels::STDOUT, data.clone().into()))
-                .await
-                .unwrap();
+            outputs.send(Out::Data(STDOUT, data.clone().into())).await.unwrap();
             outputs.send(Out::Status(channels::exit_status(0))).await.unwrap();
 
             let dialect = Dialect::choose_for("v5.channel.k8s.io", false).unwrap();
-            let mut session = Box::pin(serve(server, SessionChannels { input, output }, dialect, needs_pongs));
+            let requested = SessionOptions {
+                stdout: true,
+                ..SessionOptions::default()
+            };
+            let mut session = Box::pin(serve(
+                server,
+                SessionChannels { input, output },
+                &requested,
+                dialect,
+                needs_pongs,
+            ));
             assert!((&mut session).now_or_never().is_none() && outputs.is_closed());
             client.send(Message::Ping(Default::default())).await.unwrap();
 
             let (messages, ()) = tokio::join!(client.map(Result::unwrap).collect::<Vec<_>>(), session);
-            assert!(messages.contains(&channel_message(channels::STDOUT, &data)));
+            assert!(messages.contains(&channel_message(STDOUT, &data)));
             assert_eq!(messages.iter().any(Message::is_pong), needs_pongs);
             assert_eq!(messages.last(), Some(&normal_close()));
         }
+    }
+
+    #[tokio::test]
+    async fn the_greeting_uses_the_first_requested_channel() {
+        for (flags, channel) in [
+            (["stdout", "stderr"], STDOUT),
+            (["stdin", "stderr"], STDERR),
+            (["tty", "stderr"], ERROR),
+        ] {
+            let requested = SessionOptions::parse(&flags.map(|name| (name.to_owned(), "1".to_owned())));
+            let [client, server] = connect().await;
+            let session = SessionChannels {
+                input: mpsc::channel(1).0,
+                output: mpsc::channel(1).1,
+            };
+
+            let serving = Box::pin(serve(server, session, &requested, channels::DIALECTS[1], false));
+            let (messages, ()) = tokio::join!(client.map(Result::unwrap).collect::<Vec<_>>(), serving);
+            assert_eq!(messages, [channel_message(channel, b""), normal_close()]);
+        }
+    }
+
+    #[tokio::test]
+    async fn all_ports_are_announced_before_an_error() {
+        let [client, server] = connect().await;
+        let dialect = Dialect::choose_for_ports("v4.base64.channel.k8s.io").unwrap();
+        let forward = Box::pin(forward_ports(server, dialect, vec![80, 81], async |_| {
+            Err(std::io::Error::other("refused"))
+        }));
+
+        let (messages, ()) = tokio::join!(client.map(Result::unwrap).collect::<Vec<_>>(), forward);
+        assert_eq!(messages[..4], ["0UAA=", "1UAA=", "2UQA=", "3UQA="].map(Message::text));
+        let (channel, text) = decode(dialect, &messages[4]).unwrap();
+        assert!(channel == 1 && text.starts_with(b"error forwarding port 80"));
     }
 }

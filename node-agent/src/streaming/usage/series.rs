@@ -10,27 +10,25 @@ use trierarch_api::json::{at, items, str_field};
 /// the value to the metric's unit.
 type Family = (&'static str, &'static str, f64);
 
-/// The maximum length of the label `image`, which every series of a container repeats. An update can give a running
+/// The maximum length of a label, which every series of a container repeats. An update can give a running
 /// container any text as its image.
-const IMAGE_LENGTH_MAX: usize = 1024;
+const LABEL_LENGTH_MAX: usize = 1024;
 
 const RESOURCE: [Family; 3] = [
     ("cpu_usage_seconds_total", "/cpu/usageCoreNanoSeconds", 1e9),
     ("memory_working_set_bytes", "/memory/workingSetBytes", 1.0),
     ("start_time_seconds", "/startTime", 1.0),
 ];
-const CADVISOR: [Family; 16] = [
+const CADVISOR: [Family; 14] = [
     ("memory_usage_bytes", "/memory/usageBytes", 1.0),
     ("memory_rss", "/memory/rssBytes", 1.0),
     ("last_seen", "/cpu/time", 1.0),
-    ("network_receive_bytes_total", "/network/rxBytes", 1.0),
-    ("network_transmit_bytes_total", "/network/txBytes", 1.0),
-    ("network_receive_packets_total", "/network/rx/packets", 1.0),
-    ("network_receive_packets_dropped_total", "/network/rx/dropped", 1.0),
-    ("network_receive_errors_total", "/network/rx/errors", 1.0),
-    ("network_transmit_packets_total", "/network/tx/packets", 1.0),
-    ("network_transmit_packets_dropped_total", "/network/tx/dropped", 1.0),
-    ("network_transmit_errors_total", "/network/tx/errors", 1.0),
+    ("spec_cpu_period", "/details/cpuPeriod", 1.0),
+    ("spec_cpu_quota", "/details/cpuQuota", 1.0),
+    ("spec_cpu_shares", "/details/cpuShares", 1.0),
+    ("spec_memory_limit_bytes", "/details/memoryLimitBytes", 1.0),
+    ("oom_events_total", "/details/oomKills", 1.0),
+    ("threads", "/details/threads", 1.0),
     ("memory_cache", "/details/cacheBytes", 1.0),
     ("memory_swap", "/details/swapBytes", 1.0),
     ("cpu_cfs_periods_total", "/details/cfs/periods", 1.0),
@@ -40,6 +38,16 @@ const CADVISOR: [Family; 16] = [
         "/details/cfs/throttledNanoSeconds",
         1e9,
     ),
+];
+const NETWORK: [Family; 8] = [
+    ("network_receive_bytes_total", "/network/rxBytes", 1.0),
+    ("network_transmit_bytes_total", "/network/txBytes", 1.0),
+    ("network_receive_packets_total", "/network/rx/packets", 1.0),
+    ("network_receive_packets_dropped_total", "/network/rx/dropped", 1.0),
+    ("network_receive_errors_total", "/network/rxErrors", 1.0),
+    ("network_transmit_packets_total", "/network/tx/packets", 1.0),
+    ("network_transmit_packets_dropped_total", "/network/tx/dropped", 1.0),
+    ("network_transmit_errors_total", "/network/txErrors", 1.0),
 ];
 const DISK: [Family; 4] = [
     ("fs_reads_total", "/reads", 1.0),
@@ -76,7 +84,7 @@ fn render_families(prefix: &str, families: &[Family], subjects: &[(String, &Valu
     out
 }
 
-/// Returns the pods and the containers of a summary, each with its rendered labels.
+/// Returns the pods and the containers of a summary, each with its rendered labels. `extra_labels` gets both.
 fn subjects(summary: &Value, extra_labels: fn(&Value) -> String) -> [Vec<(String, &Value)>; 2] {
     let (mut pods, mut containers) = (Vec::new(), Vec::new());
     for pod in items(summary, "pods") {
@@ -95,9 +103,37 @@ fn subjects(summary: &Value, extra_labels: fn(&Value) -> String) -> [Vec<(String
                 container,
             )
         }));
-        pods.push((format!("{{{pod_labels}}}"), pod));
+        pods.push((format!("{{{}{pod_labels}}}", extra_labels(pod)), pod));
     }
     [pods, containers]
+}
+
+/// Renders a label with a trailing comma, or nothing if `value` is not a string.
+fn label(name: &str, value: &Value) -> String {
+    let Some(text) = value.as_str() else {
+        return String::new();
+    };
+    let printable = text.chars().filter(char::is_ascii_graphic);
+    format!("{name}={:?},", printable.take(LABEL_LENGTH_MAX).collect::<String>())
+}
+
+/// A pod's totals have neither `image` nor `name`, so that queries which require one do not count containers twice.
+fn cgroup_labels(subject: &Value) -> String {
+    let id = label("id", &subject["cgroup"]);
+    match subject.get("image") {
+        Some(image) => [label("image", image), id, label("name", &subject["runtimeId"])].concat(),
+        None => id,
+    }
+}
+
+/// Kubernetes reports a pod's traffic for its pause container, so queries require an `image` or a `name`.
+fn network_labels(pod: &Value) -> String {
+    format!(
+        r#"image="sandbox",{}{}{}"#,
+        label("id", &pod["cgroup"]),
+        label("interface", &pod["network"]["name"]),
+        label("name", &pod["runtimeId"])
+    )
 }
 
 /// Returns the disks that containers have used, each with its container's labels and the label `device`.
@@ -122,14 +158,15 @@ pub fn resource_metrics(summary: &Value) -> String {
 
 /// Renders `/metrics/cadvisor`. Queries distinguish containers from their pods by `container!=""` or `image!=""`.
 pub(crate) fn cadvisor(summary: &Value) -> String {
-    let mut all = subjects(summary, |container| {
-        let printable = str_field(container, "image").chars().filter(char::is_ascii_graphic);
-        format!("image={:?},", printable.take(IMAGE_LENGTH_MAX).collect::<String>())
-    })
-    .concat();
+    let [mut networks, _] = subjects(summary, network_labels);
+    let interface = label("interface", &summary["node"]["network"]["name"]);
+    networks.push((format!(r#"{{{interface}id="/"}}"#), &summary["node"]));
+
+    let mut all = subjects(summary, cgroup_labels).concat();
     all.push((r#"{id="/"}"#.to_owned(), &summary["node"]));
     let machine = [("cpu_cores", "/cpuMillis", 1e3), ("memory_bytes", "/memoryBytes", 1.0)];
     render_families("container", &[&RESOURCE[..], &CADVISOR].concat(), &all)
+        + &render_families("container", &NETWORK, &networks)
         + &render_families("container", &DISK, &disks(&all))
         + &render_families("machine", &machine, &[(String::new(), &summary["node"]["capacity"])])
 }
@@ -144,7 +181,7 @@ mod tests {
     fn a_long_image_name_is_truncated() {
         let container = json!({"name": "c", "image": "i".repeat(100_000), "memory": {"rssBytes": 1}});
         let text = cadvisor(&json!({"pods": [{"containers": [container]}]}));
-        assert!(text.contains(&format!("image={:?},", "i".repeat(IMAGE_LENGTH_MAX))));
+        assert!(text.contains(&format!("image={:?},", "i".repeat(LABEL_LENGTH_MAX))));
     }
 
     #[test]
@@ -158,5 +195,20 @@ mod tests {
             r#"container_fs_writes_bytes_total{device="/dev/sdb",container="c",image="i",namespace="n",pod="p"} 4"#,
         ];
         assert_eq!(samples, expected);
+    }
+
+    #[test]
+    fn a_pod_has_a_name_only_on_its_network_series() {
+        let pod = json!({"cgroup": "/p", "runtimeId": "s", "memory": {"rssBytes": 1},
+            "network": {"name": "eth0", "rxBytes": 2},
+            "containers": [{"name": "c", "image": "i", "cgroup": "/p/c", "runtimeId": "r", "details": {"oomKills": 3}}]});
+        let text = cadvisor(&json!({"pods": [pod]}));
+        for series in [
+            r#"container_memory_rss{id="/p",namespace="#,
+            r#"container_network_receive_bytes_total{image="sandbox",id="/p",interface="eth0",name="s","#,
+            r#"container_oom_events_total{container="c",image="i",id="/p/c",name="r","#,
+        ] {
+            assert!(text.contains(series), "{series} is not in {text}");
+        }
     }
 }

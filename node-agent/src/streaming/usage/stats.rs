@@ -20,8 +20,11 @@ use crate::task;
 
 fn cpu_and_memory_json(stats: &Stats, now: &str) -> (Value, Value) {
     let cpu = json!({"time": now, "usageCoreNanoSeconds": stats.cpu_usage_ns});
-    let memory = json!({"time": now, "usageBytes": stats.memory_usage_bytes, "workingSetBytes": stats.memory_working_set_bytes,
+    let mut memory = json!({"time": now, "usageBytes": stats.memory_usage_bytes, "workingSetBytes": stats.memory_working_set_bytes,
         "rssBytes": stats.memory_rss_bytes, "pageFaults": stats.memory_page_faults, "majorPageFaults": stats.memory_major_page_faults});
+    if let Some(limit) = stats.memory_limit_bytes {
+        memory["availableBytes"] = limit.saturating_sub(stats.memory_working_set_bytes).into();
+    }
     (cpu, memory)
 }
 
@@ -42,26 +45,36 @@ fn host_stats(machine: &crate::node::status::Machine) -> Stats {
     }
 }
 
-/// Returns the `eth0` counters of a process's network namespace. `Spec:` proc_net(5), `dev`.
-fn network_counters(pid: &str, is_detailed: bool) -> Option<Value> {
+/// Returns the counters of the interface that has the node's IPv4 default route, or else of `eth0`.
+fn node_network(is_detailed: bool) -> Option<Value> {
+    let routes = std::fs::read_to_string("/proc/self/net/route").ok()?;
+    let default = routes.lines().find_map(|line| {
+        let (interface, rest) = line.split_once('\t')?;
+        rest.starts_with("00000000").then_some(interface)
+    });
+    network_counters("self", default.unwrap_or("eth0"), is_detailed)
+}
+
+/// Returns an interface's counters in a process's network namespace. `Spec:` proc_net(5), `dev`.
+fn network_counters(pid: &str, interface: &str, is_detailed: bool) -> Option<Value> {
     let text = std::fs::read_to_string(format!("/proc/{pid}/net/dev")).ok()?;
-    let count = |field| {
-        text.split_once(" eth0:")?
-            .1
-            .split_whitespace()
-            .nth(field)?
-            .parse::<u64>()
-            .ok()
-    };
-    let mut counters = json!({"name": "eth0", "rxBytes": count(0)?, "txBytes": count(8)?});
+    let fields = text
+        .lines()
+        .find_map(|line| line.trim_start().strip_prefix(interface)?.strip_prefix(':'))?;
+    let count = |field| fields.split_whitespace().nth(field)?.parse::<u64>().ok();
+
+    let mut counters = json!({"name": interface, "rxBytes": count(0)?, "rxErrors": count(2),
+        "txBytes": count(8)?, "txErrors": count(10)});
+    counters["interfaces"] = json!([counters]);
+    counters["time"] = clock::now().to_string().into();
     if is_detailed {
-        counters["rx"] = json!({"packets": count(1), "errors": count(2), "dropped": count(3)});
-        counters["tx"] = json!({"packets": count(9), "errors": count(10), "dropped": count(11)});
+        counters["rx"] = json!({"packets": count(1), "dropped": count(3)});
+        counters["tx"] = json!({"packets": count(9), "dropped": count(11)});
     }
     Some(counters)
 }
 
-fn details_json(details: &UsageDetails) -> Value {
+fn details_json(details: &UsageDetails, stats: &Stats) -> Value {
     let disk = |disk: &DiskIo| {
         json!({"device": device_path(&disk.device_number), "reads": disk.reads, "writes": disk.writes,
             "readBytes": disk.read_bytes, "writtenBytes": disk.written_bytes})
@@ -72,6 +85,8 @@ fn details_json(details: &UsageDetails) -> Value {
             "throttledNanoSeconds": details.cpu_throttled_ns})
     });
     json!({"cfs": cfs, "cacheBytes": details.memory_cache_bytes, "swapBytes": details.memory_swap_bytes,
+        "cpuQuota": details.cpu_quota_us, "cpuPeriod": details.cpu_period_us, "cpuShares": details.cpu_shares,
+        "memoryLimitBytes": stats.memory_limit_bytes.unwrap_or(0), "oomKills": details.oom_kills, "threads": stats.pids,
         "disks": details.disks.iter().map(disk).collect::<Value>()})
 }
 
@@ -120,13 +135,17 @@ async fn summarize(
                 .iter()
                 .filter(|c| c.sandbox_id == sandbox.id && c.state == ContainerState::Running)
                 .filter_map(|c| {
-                    let (cpu, memory) = cpu_and_memory_json(&usage.of_container(&c.id)?, &now);
+                    let stats = usage.of_container(&c.id)?;
+                    let (cpu, memory) = cpu_and_memory_json(&stats, &now);
                     let started = c.started_at.map(|t| clock::timestamp(t).to_string());
                     let image = crate::pod::containers::find_container(pod.spec.as_ref()?, &c.spec.name)?.image;
                     let mut summary =
                         json!({"name": c.spec.name, "image": image, "startTime": started, "cpu": cpu, "memory": memory});
                     if is_detailed {
-                        summary["details"] = details_json(&context.runtime.container_usage_details(&c.id).ok()?);
+                        let details = context.runtime.container_usage_details(&c.id).ok()?;
+                        summary["details"] = details_json(&details, &stats);
+                        summary["runtimeId"] = json!(c.id);
+                        summary["cgroup"] = json!(context.runtime.cgroup_path(&sandbox.id, Some(&c.id)));
                     }
                     Some(summary)
                 })
@@ -134,15 +153,24 @@ async fn summarize(
             let network = containers
                 .iter()
                 .filter(|c| c.sandbox_id == sandbox.id && c.state == ContainerState::Running)
-                .find_map(|c| network_counters(&c.pid?.to_string(), is_detailed));
-            pod_summaries.push(json!({"network": network, "podRef": {"name": pod.metadata.name, "namespace": pod.metadata.namespace, "uid": uid},
-                "startTime": clock::timestamp(sandbox.created_at).to_string(), "cpu": cpu, "memory": memory, "containers": container_summaries}));
+                .find_map(|c| network_counters(&c.pid?.to_string(), "eth0", is_detailed));
+            let mut summary = json!({"network": network, "cpu": cpu, "memory": memory,
+                "podRef": {"name": pod.metadata.name, "namespace": pod.metadata.namespace, "uid": uid},
+                "process_stats": {"process_count": stats.pids},
+                "startTime": clock::timestamp(sandbox.created_at).to_string(), "containers": container_summaries});
+            if is_detailed {
+                summary["runtimeId"] = json!(sandbox.id);
+                summary["cgroup"] = json!(context.runtime.cgroup_path(&sandbox.id, None));
+            }
+            pod_summaries.push(summary);
         }
         // A node that has only a share of its host reports only the usage of its pods.
-        let total = if context.config.cpu_millis.is_some() { usage.of_node() } else { host_stats(&machine) };
+        let mut total = if context.config.cpu_millis.is_some() { usage.of_node() } else { host_stats(&machine) };
+        total.memory_limit_bytes = u64::try_from(context.memory_bytes()).ok();
         let (cpu, memory) = cpu_and_memory_json(&total, &now);
         json!({
             "node": {"nodeName": context.config.node_name, "startTime": now, "cpu": cpu, "memory": memory,
+                "network": node_network(is_detailed),
                 "capacity": {"cpuMillis": context.config.cpu_millis.unwrap_or(machine.cpu_millis), "memoryBytes": context.memory_bytes()},
                 "fs": {"time": now, "availableBytes": machine.disk_free_bytes, "capacityBytes": machine.disk_bytes,
                     "usedBytes": machine.disk_bytes - machine.disk_free_bytes}},
