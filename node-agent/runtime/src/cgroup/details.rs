@@ -1,4 +1,5 @@
-//! The counters of a cgroup that only monitoring needs: CPU limits and throttling, OOM kills, page cache, swap and disk I/O.
+//! The counters of a cgroup that only monitoring needs: CPU limits and throttling, OOM kills, page cache, swap and
+//! disk I/O.
 
 use std::path::{Path, PathBuf};
 

@@ -201,7 +201,8 @@ mod tests {
     fn a_pod_has_a_name_only_on_its_network_series() {
         let pod = json!({"cgroup": "/p", "runtimeId": "s", "memory": {"rssBytes": 1},
             "network": {"name": "eth0", "rxBytes": 2},
-            "containers": [{"name": "c", "image": "i", "cgroup": "/p/c", "runtimeId": "r", "details": {"oomKills": 3}}]});
+            "containers": [{"name": "c", "image": "i", "cgroup": "/p/c", "runtimeId": "r",
+                "details": {"oomKills": 3}}]});
         let text = cadvisor(&json!({"pods": [pod]}));
         for series in [
             r#"container_memory_rss{id="/p",namespace="#,

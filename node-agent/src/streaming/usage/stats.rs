@@ -20,7 +20,8 @@ use crate::task;
 
 fn cpu_and_memory_json(stats: &Stats, now: &str) -> (Value, Value) {
     let cpu = json!({"time": now, "usageCoreNanoSeconds": stats.cpu_usage_ns});
-    let mut memory = json!({"time": now, "usageBytes": stats.memory_usage_bytes, "workingSetBytes": stats.memory_working_set_bytes,
+    let mut memory = json!({"time": now, "usageBytes": stats.memory_usage_bytes,
+        "workingSetBytes": stats.memory_working_set_bytes,
         "rssBytes": stats.memory_rss_bytes, "pageFaults": stats.memory_page_faults, "majorPageFaults": stats.memory_major_page_faults});
     if let Some(limit) = stats.memory_limit_bytes {
         memory["availableBytes"] = limit.saturating_sub(stats.memory_working_set_bytes).into();
