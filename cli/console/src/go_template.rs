@@ -15,11 +15,13 @@ use super::jsonpath::go_text;
 #[derive(Debug)]
 pub struct GoTemplate {
     nodes: Vec<Node>,
+    allow_missing: bool,
 }
 
 #[derive(Debug)]
 enum Node {
     Text(String),
+    Jump(Jump),
     Print(Action),
     If(Action, Vec<Node>, Vec<Node>),
     With(Action, Vec<Node>, Vec<Node>),
@@ -29,6 +31,12 @@ enum Node {
         body: Vec<Node>,
         otherwise: Vec<Node>,
     },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Jump {
+    Break,
+    Continue,
 }
 
 /// A pipeline whose value is optionally assigned to a variable.
@@ -79,9 +87,18 @@ impl GoTemplate {
         let mut segments = split_segments(text)?.into_iter();
         let (nodes, terminator) = parse_block(&mut segments)?;
         match terminator {
-            None => Ok(Self { nodes }),
+            None => Ok(Self {
+                nodes,
+                allow_missing: true,
+            }),
             Some(word) => bail!("unexpected {{{{{word}}}}}"),
         }
+    }
+
+    /// Internal: sets whether a missing field is `<no value>`, which is the default, or an error.
+    #[doc(hidden)]
+    pub fn allow_missing(self, allow_missing: bool) -> Self {
+        Self { allow_missing, ..self }
     }
 
     /// Executes the template on an object.
@@ -91,9 +108,14 @@ impl GoTemplate {
     pub fn text(&self, object: &Value) -> anyhow::Result<String> {
         let mut executor = Executor {
             variables: vec![("$".to_owned(), object.clone())],
+            allow_missing: self.allow_missing,
+            jump: None,
             out: String::new(),
         };
         executor.nodes(&self.nodes, object)?;
+        if executor.jump.is_some() {
+            bail!("break or continue outside of a range");
+        }
         Ok(executor.out)
     }
 }
@@ -159,7 +181,7 @@ fn parse_block(segments: &mut impl Iterator<Item = Segment>) -> anyhow::Result<(
             }
             Segment::Action(inside) => inside,
         };
-        let (word, rest) = inside.split_once(char::is_whitespace).unwrap_or((&inside, ""));
+        let (word, rest) = split_keyword(&inside);
         match word {
             "end" | "else" => return Ok((nodes, Some(inside))),
             "if" | "with" => nodes.push(parse_branch(word, rest, segments)?),
@@ -189,7 +211,9 @@ fn parse_block(segments: &mut impl Iterator<Item = Segment>) -> anyhow::Result<(
                     otherwise,
                 });
             }
-            "define" | "template" | "block" | "break" | "continue" => {
+            "break" => nodes.push(Node::Jump(Jump::Break)),
+            "continue" => nodes.push(Node::Jump(Jump::Continue)),
+            "define" | "template" | "block" => {
                 bail!("this kubectl does not support {{{{{word}}}}}: use the real kubectl")
             }
             _ => nodes.push(Node::Print(parse_action(&inside)?)),
@@ -198,22 +222,24 @@ fn parse_block(segments: &mut impl Iterator<Item = Segment>) -> anyhow::Result<(
     Ok((nodes, None))
 }
 
+/// Splits an action after its first word, which needs no space after it, as in `range.items`.
+fn split_keyword(action: &str) -> (&str, &str) {
+    let end = action.find(|letter: char| !letter.is_alphanumeric() && letter != '_');
+    let (word, rest) = action.split_at(end.unwrap_or(action.len()));
+    (word, rest.trim_start())
+}
+
 fn parse_branch(keyword: &str, condition: &str, segments: &mut impl Iterator<Item = Segment>) -> anyhow::Result<Node> {
     let condition = parse_action(condition)?;
     let (then, terminator) = parse_block(segments)?;
-    let otherwise = match terminator
-        .as_deref()
-        .map(|ended| ended.split_whitespace().collect::<Vec<_>>().join(" "))
-    {
+    let otherwise = match terminator.as_deref().map(split_keyword) {
         None => bail!("unclosed {keyword}: {{{{end}}}} is missing"),
-        Some(ended) if ended == "end" => Vec::new(),
-        Some(ended) if ended == "else" => parse_block(segments)?.0,
-        Some(ended) => {
-            let Some(rest) = ended.strip_prefix("else if ") else {
-                bail!("unexpected {{{{{ended}}}}}")
-            };
-            vec![parse_branch("if", rest, segments)?]
-        }
+        Some(("end", "")) => Vec::new(),
+        Some(("else", "")) => parse_block(segments)?.0,
+        Some((word, rest)) => match (word, split_keyword(rest)) {
+            ("else", (next @ ("if" | "with"), condition)) => vec![parse_branch(next, condition, segments)?],
+            _ => bail!("unexpected {{{{{word} {rest}}}}}"),
+        },
     };
     Ok(if keyword == "if" {
         Node::If(condition, then, otherwise)
@@ -388,6 +414,9 @@ fn parse_pipeline(tokens: &mut Tokens) -> anyhow::Result<Vec<Command>> {
 
 struct Executor {
     variables: Vec<(String, Value)>,
+    allow_missing: bool,
+    /// The jump that the innermost `range` has yet to handle.
+    jump: Option<Jump>,
     out: String,
 }
 
@@ -395,7 +424,11 @@ impl Executor {
     fn nodes(&mut self, nodes: &[Node], dot: &Value) -> anyhow::Result<()> {
         let scope = self.variables.len();
         for node in nodes {
+            if self.jump.is_some() {
+                break;
+            }
             match node {
+                Node::Jump(jump) => self.jump = Some(*jump),
                 Node::Text(text) => self.out.push_str(text),
                 Node::Print(action) => {
                     let value = self.action(action, dot)?;
@@ -450,6 +483,9 @@ impl Executor {
                         }
                         self.nodes(body, &item)?;
                         self.variables.truncate(outer_variable_count);
+                        if self.jump.take() == Some(Jump::Break) {
+                            break;
+                        }
                     }
                 }
             }
@@ -488,10 +524,15 @@ impl Executor {
             }
             return self.operand(first, dot);
         };
-        let mut arguments: Vec<Value> = rest
-            .iter()
-            .map(|operand| self.operand(operand, dot))
-            .collect::<anyhow::Result<_>>()?;
+        let mut arguments = Vec::new();
+        for operand in rest {
+            let value = self.operand(operand, dot)?;
+            // These two functions evaluate only the arguments that they need.
+            if matches!((name.as_str(), is_truthy(&value)), ("and", false) | ("or", true)) {
+                return Ok(value);
+            }
+            arguments.push(value);
+        }
         arguments.extend(last);
         call(name, &arguments)
     }
@@ -500,29 +541,31 @@ impl Executor {
         match operand {
             Operand::Literal(value) => Ok(value.clone()),
             Operand::Function(name) => call(name, &[]),
-            Operand::Group(commands, fields) => follow_fields(self.pipeline(commands, dot)?, fields),
-            Operand::Path { from: None, fields } => follow_fields(dot.clone(), fields),
+            Operand::Group(commands, fields) => self.follow_fields(&self.pipeline(commands, dot)?, fields),
+            Operand::Path { from: None, fields } => self.follow_fields(dot, fields),
             Operand::Path {
                 from: Some(name),
                 fields,
             } => match self.variables.iter().rev().find(|(known, _)| known == name) {
-                Some((_, value)) => follow_fields(value.clone(), fields),
+                Some((_, value)) => self.follow_fields(value, fields),
                 None => bail!("undefined variable {name:?}"),
             },
         }
     }
-}
 
-fn follow_fields(mut value: Value, fields: &[String]) -> anyhow::Result<Value> {
-    for field in fields {
-        value = match value {
-            Value::Object(mut map) => map.remove(field).unwrap_or_default(),
-            // A field of a missing value is also missing, which is not an error.
-            Value::Null => Value::Null,
-            other => bail!("can't evaluate field {field} in {}", go_text(&other)),
-        };
+    fn follow_fields(&self, mut value: &Value, fields: &[String]) -> anyhow::Result<Value> {
+        for field in fields {
+            value = match value.get(field) {
+                Some(found) => found,
+                None if !value.is_object() && !value.is_null() => {
+                    bail!("can't evaluate field {field} in {}", go_text(value))
+                }
+                None if self.allow_missing => return Ok(Value::Null),
+                None => bail!("map has no entry for key {field:?}"),
+            };
+        }
+        Ok(value.clone())
     }
-    Ok(value)
 }
 
 fn format_value(value: &Value) -> String {
@@ -720,6 +763,23 @@ mod tests {
             "{{range $k, $v := (index .items 0).metadata}}{{$k}} {{end}}",
             "labels name ",
         );
+    }
+
+    #[test]
+    fn keywords_need_no_space_and_evaluation_can_stop_early() {
+        check(
+            "{{range.items}}{{if.data}}{{continue}}{{end}}{{.metadata.name}}{{end}}",
+            "b",
+        );
+        check("{{range(.items)}}{{.metadata.name}}{{break}}x{{end}}!", "a!");
+        check("{{with.nothing}}{{else with.kind}}{{.}}{{end}}", "List");
+        check("{{if and .nothing (len .nothing)}}x{{end}}", "");
+    }
+
+    #[test]
+    fn a_missing_key_can_be_an_error() {
+        let strict = GoTemplate::parse("{{.a}}").unwrap().allow_missing(false);
+        assert!(strict.text(&json!({})).is_err() && strict.text(&json!({"a": null})).is_ok());
     }
 
     #[test]

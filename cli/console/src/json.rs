@@ -6,6 +6,15 @@ use serde_json::ser::{PrettyFormatter, Serializer};
 
 use crate::terminal::is_unsafe;
 
+/// Internal: parses a response. The parser is compiled here because the crates of the commands are not optimised.
+///
+/// # Errors
+/// Returns an error if the body is not JSON.
+#[doc(hidden)]
+pub fn parse(body: &[u8]) -> anyhow::Result<Value> {
+    serde_json::from_slice(body).map_err(|error| anyhow::anyhow!("cannot decode the response: {error}"))
+}
+
 /// Returns indented JSON with a trailing newline.
 pub fn pretty(value: &Value) -> String {
     let mut out = Vec::new();

@@ -26,6 +26,8 @@ enum Node {
 enum Step {
     Root,
     Field(String),
+    /// `['a.b']`: the key of that name if it exists, and otherwise the path.
+    KeyOrPath(String),
     Wildcard,
     Recursive,
     Slice {
@@ -145,13 +147,16 @@ impl<'a> Evaluator<'a> {
         let mut next = Vec::new();
         match step {
             Step::Root => next.push(self.root),
-            Step::Field(name) => {
-                for value in current {
-                    match value.get(name) {
-                        Some(found) => next.push(found),
-                        None if after_recursion || self.allow_missing || value.is_null() => {}
-                        None => bail!("{name} is not found"),
-                    }
+            Step::KeyOrPath(name) if current.iter().all(|value| value.get(name).is_none()) => {
+                let path: Vec<Step> = name.split('.').map(|key| Step::Field(key.to_owned())).collect();
+                next = self.steps(&path, current)?;
+            }
+            Step::Field(name) | Step::KeyOrPath(name) => {
+                next.extend(current.iter().copied().filter_map(|value| value.get(name)));
+                let may_be_missing =
+                    after_recursion || self.allow_missing || current.iter().all(|value| value.is_null());
+                if next.is_empty() && !may_be_missing {
+                    bail!("{name} is not found");
                 }
             }
             Step::Wildcard => {
@@ -346,10 +351,8 @@ impl Parser {
                     if !self.consume("}") {
                         bail!("unclosed action");
                     }
-                    let (body, ended) = self.nodes()?;
-                    if !ended {
-                        bail!("unclosed range: {{end}} is missing");
-                    }
+                    // A range without `{end}` extends to the end of the template.
+                    let (body, _) = self.nodes()?;
                     nodes.push(Node::Range(steps, body));
                     return Ok(false);
                 }
@@ -546,6 +549,9 @@ impl Parser {
 }
 
 fn parse_bracket_content(inside: &str) -> anyhow::Result<Step> {
+    if inside.is_empty() {
+        return Ok(Step::Index(0));
+    }
     if inside == "*" {
         return Ok(Step::Wildcard);
     }
@@ -575,7 +581,12 @@ fn parse_bracket_content(inside: &str) -> anyhow::Result<Step> {
     for part in split_outside_quotes(inside) {
         let part = part.trim();
         let step = if let Some(name) = part.strip_prefix(['\'', '"']) {
-            Step::Field(name.strip_suffix(['\'', '"']).unwrap_or(name).replace("\\'", "'"))
+            let name = name.strip_suffix(['\'', '"']).unwrap_or(name).replace("\\'", "'");
+            if name.contains("\\.") {
+                Step::Field(name.replace("\\.", "."))
+            } else {
+                Step::KeyOrPath(name)
+            }
         } else if let Ok(index) = number(part) {
             Step::Index(index)
         } else if part.starts_with(['.', '@']) {
@@ -776,6 +787,9 @@ mod tests {
                 .as_str(),
             "x",
         );
+        check("{.items[].metadata.labels['app\\.kubernetes\\.io/name']}", "x");
+        check("{.items[*]['metadata.name', 'status.n']}", "a b 1 2");
+        check("{range .items[*]}{.status.n};", "1;2;");
         check("{..image}", "i1 i2 i3");
         check("{.items[0].status}", "{\"n\":1,\"ready\":true}");
         check(
@@ -813,14 +827,7 @@ mod tests {
 
     #[test]
     fn invalid_templates_are_errors() {
-        for template in [
-            "{.a",
-            "{range .items[*]}",
-            "{end}",
-            "{.items[x]}",
-            "{.items[?(@.a==]}",
-            "{\"open}",
-        ] {
+        for template in ["{.a", "{end}", "{.items[x]}", "{.items[?(@.a==]}", "{\"open}"] {
             assert!(JsonPath::parse(template).is_err(), "{template}");
         }
         let strict = JsonPath::parse("{.nothing}").expect("it is a template");

@@ -6,8 +6,12 @@ pub mod exit;
 pub mod go_template;
 pub mod json;
 pub mod jsonpath;
+#[doc(hidden)]
+pub mod kyaml;
 pub mod output;
 pub mod progress;
+#[doc(hidden)]
+pub mod table;
 pub mod tabs;
 pub mod terminal;
 pub mod text_file;

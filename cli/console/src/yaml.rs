@@ -220,7 +220,7 @@ fn literal(text: &str, indent: usize) -> String {
     out
 }
 
-fn double_quoted(text: &str) -> String {
+pub(crate) fn double_quoted(text: &str) -> String {
     let mut out = "\"".to_owned();
     for letter in text.chars() {
         match letter {
@@ -259,7 +259,7 @@ const RESERVED_WORDS: &[&str] = &[
 ];
 
 /// Returns whether a YAML 1.1 parser would read the unquoted text as null, a boolean, a number or a timestamp.
-fn parses_as_non_string(text: &str) -> bool {
+pub(crate) fn parses_as_non_string(text: &str) -> bool {
     RESERVED_WORDS.contains(&text) || is_number(text) || is_base_60(text) || is_time(text)
 }
 

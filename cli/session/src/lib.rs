@@ -12,6 +12,7 @@ mod connection;
 mod deprecated;
 #[doc(hidden)]
 pub mod discovery;
+mod download;
 #[doc(hidden)]
 pub mod errors;
 #[doc(hidden)]
@@ -20,6 +21,8 @@ pub mod globals;
 pub mod history;
 mod in_pod;
 #[doc(hidden)]
+pub mod kustomize;
+#[doc(hidden)]
 pub mod local_cluster;
 #[doc(hidden)]
 pub mod manifest;
@@ -27,7 +30,10 @@ pub mod manifest;
 pub mod output;
 #[doc(hidden)]
 pub mod path_segment;
+#[doc(hidden)]
+pub mod programs;
 mod session;
+mod sources;
 
 pub use path_segment::escape;
 pub use session::Session;

@@ -1,7 +1,6 @@
-//! Loads objects from YAML and JSON files, directories and standard input, and resolves their resource types and
-//! namespaces. Lists are flattened into their items.
+//! Loads objects from YAML and JSON manifests, and resolves their resource types and namespaces. Lists are flattened
+//! into their items.
 
-use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -11,6 +10,7 @@ use trierarch_api::decode;
 use crate::bool_flag::BoolFlag as _;
 use crate::discovery::{Discovery, Resource};
 use crate::path_segment::check_namespace;
+use crate::sources::Source;
 
 /// The error for an empty file.
 pub const NO_OBJECTS: &str = "no objects passed to apply";
@@ -18,14 +18,14 @@ pub const NO_OBJECTS: &str = "no objects passed to apply";
 /// The flags of commands that read files.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct FileArgs {
-    /// A file, a directory of .yaml, .yml and .json files, or - for standard input (may be repeated)
+    /// A file, a pattern, a URL, a directory of .yaml, .yml and .json files, or - for standard input (may be repeated)
     #[arg(short, long = "filename", value_name = "FILE")]
     pub filename: Vec<String>,
     /// Read directories recursively
     #[arg(short = 'R', long, bool_flag(false))]
     pub recursive: bool,
-    /// Not supported: run kustomize build and pipe its output to -f -
-    #[arg(short, long, value_name = "DIR", hide = true)]
+    /// Kustomization to build; needs kustomize or a real kubectl on the PATH
+    #[arg(short, long, value_name = "DIR")]
     pub kustomize: Option<String>,
 }
 
@@ -37,6 +37,32 @@ pub struct Loaded {
     pub source: String,
 }
 
+/// The error for a document without `apiVersion` or `kind`.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "error validating {file:?}: error validating data: {problems}; \
+     if you choose to ignore these errors, turn validation off with --validate=false"
+)]
+struct MissingType {
+    file: String,
+    problems: String,
+}
+
+/// Rewords an error from loading files for a command that has no `--validate`.
+pub fn without_validation(error: anyhow::Error) -> anyhow::Error {
+    match error.downcast::<MissingType>() {
+        Ok(MissingType { file, problems }) => {
+            let field = if problems.contains("kind") {
+                "Kind"
+            } else {
+                "apiVersion"
+            };
+            anyhow!("unable to decode {file:?}: Object '{field}' is missing")
+        }
+        Err(other) => other,
+    }
+}
+
 impl FileArgs {
     /// Returns whether no file was specified.
     pub fn is_empty(&self) -> bool {
@@ -46,71 +72,52 @@ impl FileArgs {
     /// Loads the objects from all specified files.
     ///
     /// # Errors
-    /// Returns an error with the file's name, worded as in kubectl, if a file cannot be read or parsed. URLs and
-    /// `--kustomize` are also errors.
+    /// Returns an error with the file's name, worded as in kubectl, if a file cannot be read or parsed.
     pub fn load(&self) -> anyhow::Result<Vec<Loaded>> {
-        if self.kustomize.is_some() {
-            bail!(
-                "this kubectl does not support kustomize: use kustomize build DIR | kubectl apply -f -, or the real kubectl"
-            );
-        }
         let mut found = Vec::new();
-        for name in self.filename.iter().flat_map(|names| names.split(',')) {
-            if name == "-" {
-                let text =
-                    trierarch_console::text_file::read_from(std::io::stdin()).context("cannot read standard input")?;
-                decode(&text, "STDIN", &mut found)?;
-                continue;
-            }
-            if name.starts_with("http://") || name.starts_with("https://") {
-                bail!("this kubectl cannot fetch URLs: use curl -sSL {name} | kubectl apply -f -, or the real kubectl");
-            }
-            for path in manifest_paths(Path::new(name), self.recursive)? {
-                let text = trierarch_console::text_file::read(&path)
-                    .with_context(|| format!("cannot read {}", path.display()))?;
-                decode(&text, &path.to_string_lossy(), &mut found)?;
-            }
+        for source in self.sources()? {
+            decode(&source.read()?, &source.name(), &mut found)?;
         }
         Ok(found)
     }
-}
 
-fn manifest_paths(path: &Path, recursive: bool) -> anyhow::Result<Vec<PathBuf>> {
-    if !path.exists() {
-        bail!("the path {:?} does not exist", path.to_string_lossy());
-    }
-    if !path.is_dir() {
-        return Ok(vec![path.to_owned()]);
-    }
-    let mut found = Vec::new();
-    walk(path, recursive, &mut found)?;
-    if found.is_empty() {
-        bail!(
-            "error reading [{}]: recognized file extensions are [.json .yaml .yml]",
-            path.display()
-        );
-    }
-    Ok(found)
-}
-
-fn walk(folder: &Path, recursive: bool, found: &mut Vec<PathBuf>) -> anyhow::Result<()> {
-    let mut entries: Vec<PathBuf> = std::fs::read_dir(folder)
-        .and_then(|entries| entries.map(|entry| entry.map(|entry| entry.path())).collect())
-        .with_context(|| format!("cannot read {}", folder.display()))?;
-    entries.sort();
-    for path in entries {
-        if path.is_dir() {
-            if recursive {
-                walk(&path, recursive, found)?;
+    /// Loads the objects, and returns them together with the errors of the files that cannot be read or parsed.
+    ///
+    /// # Errors
+    /// Returns an error if the flags conflict, a path does not exist, or all files are empty.
+    pub fn load_each(&self) -> anyhow::Result<(Vec<Loaded>, Vec<anyhow::Error>)> {
+        let mut found = Vec::new();
+        let mut failures = Vec::new();
+        let mut has_empty_file = false;
+        for source in self.sources()? {
+            match source.read() {
+                Ok(text) if text.trim().is_empty() => has_empty_file = true,
+                Ok(text) => failures.extend(decode(&text, &source.name(), &mut found).err()),
+                Err(error) => failures.push(error),
             }
-        } else if path
-            .extension()
-            .is_some_and(|extension| ["json", "yaml", "yml"].iter().any(|known| extension == *known))
-        {
-            found.push(path);
         }
+
+        if has_empty_file && found.is_empty() && failures.is_empty() {
+            bail!(NO_OBJECTS);
+        }
+        Ok((found, failures))
     }
-    Ok(())
+
+    fn sources(&self) -> anyhow::Result<Vec<Source>> {
+        if let Some(target) = &self.kustomize {
+            ensure!(self.filename.is_empty(), "only one of -f or -k can be specified");
+            ensure!(!self.recursive, "the -k flag can't be used with -f or -R");
+            // Kustomize would take an empty name for the current directory.
+            ensure!(!target.is_empty(), "must specify one of -f and -k");
+            return Ok(vec![Source::Kustomization(target.clone())]);
+        }
+
+        let mut sources = Vec::new();
+        for name in self.filename.iter().flat_map(|names| names.split(',')) {
+            sources.extend(Source::expand(name, self.recursive)?);
+        }
+        Ok(sources)
+    }
 }
 
 /// Parses `text` and appends its objects to `found`.
@@ -160,10 +167,9 @@ fn yaml_documents(text: &str) -> anyhow::Result<Vec<Value>> {
 }
 
 fn flatten(document: Value, source: &str, found: &mut Vec<Loaded>) -> anyhow::Result<()> {
-    let objects = document_objects(document).map_err(|problems| {
-        anyhow!(
-            "error validating {source:?}: error validating data: {problems}; if you choose to ignore these errors, turn validation off with --validate=false"
-        )
+    let objects = document_objects(document).map_err(|problems| MissingType {
+        file: source.to_owned(),
+        problems: problems.to_string(),
     })?;
     found.extend(objects.into_iter().map(|object| Loaded {
         object,
@@ -322,28 +328,28 @@ mod tests {
     }
 
     #[test]
-    fn directories_are_read_in_order() {
-        let folder = tempfile::tempdir().expect("a temporary directory");
-        for name in ["b.yaml", "a.json", "c.txt"] {
-            std::fs::write(folder.path().join(name), "{}").expect("written");
+    fn a_broken_file_does_not_hide_the_others() {
+        let folder = tempfile::tempdir().unwrap();
+        for (name, text) in [
+            ("a.yml", "apiVersion: v1"),
+            ("b.yml", ""),
+            ("c.yml", "apiVersion: v1\nkind: Pod"),
+        ] {
+            std::fs::write(folder.path().join(name), text).unwrap();
         }
-        std::fs::create_dir(folder.path().join("below")).expect("created");
-        std::fs::write(folder.path().join("below/d.yml"), "{}").expect("written");
-        let names = |recursive| -> Vec<String> {
-            let found = manifest_paths(folder.path(), recursive).expect("it is readable");
-            found
-                .iter()
-                .map(|path| path.file_name().expect("a file").to_string_lossy().into_owned())
-                .collect()
+        let files = FileArgs {
+            filename: vec![folder.path().display().to_string()],
+            ..FileArgs::default()
         };
-        assert_eq!(names(false), ["a.json", "b.yaml"]);
-        assert_eq!(names(true), ["a.json", "b.yaml", "d.yml"]);
+
+        let (loaded, mut failures) = files.load_each().unwrap();
+        assert_eq!((loaded.len(), failures.len()), (1, 1));
         assert!(
-            manifest_paths(&folder.path().join("nope"), false)
-                .expect_err("missing")
+            without_validation(failures.remove(0))
                 .to_string()
-                .ends_with("does not exist")
+                .ends_with("Object 'Kind' is missing")
         );
+        assert!(files.load().is_err());
     }
 
     #[test]

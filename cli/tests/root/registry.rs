@@ -398,5 +398,5 @@ async fn kubectl_uses_the_configured_proxy_and_impersonation() {
         "namespace/default\n"
     );
     assert!(kubectl("config view --flatten").contains("certificate-authority-data: LS0tLS1CRUdJTi"));
-    assert!(kubectl("apply -k .").contains("does not support kustomize"));
+    assert!(kubectl("apply -k .").contains("install kustomize"));
 }

@@ -363,6 +363,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "trierarch-console",
             "trierarch-history",
             "trierarch-primitives",
+            "trierarch-tls",
             "trierarch-transport",
         ],
     ),

@@ -5,6 +5,7 @@ pub mod config;
 mod containers;
 pub mod create;
 mod inspect;
+pub mod kustomize;
 mod modify;
 pub mod nodes;
 mod workloads;
@@ -12,5 +13,5 @@ mod workloads;
 // The folders only group the files. Their modules are used through these paths.
 pub use self::containers::{copy, exec, logs, port_forward, port_target};
 pub use self::inspect::{auth, describe, explain, get, history, info, top, wait};
-pub use self::modify::{apply, delete, diff, label, patch, replace};
-pub use self::workloads::{rollout, run, scale, set};
+pub use self::modify::{apply, delete, diff, edit, label, patch, replace};
+pub use self::workloads::{autoscale, expose, rollout, run, scale, set};

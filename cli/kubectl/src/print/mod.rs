@@ -4,7 +4,6 @@
 pub mod custom_columns;
 pub mod name;
 pub mod printer;
-pub mod table;
 
 pub use printer::{OutputArgs, Printer};
-pub use trierarch_console::yaml;
+pub use trierarch_console::{table, yaml};

@@ -13,7 +13,7 @@ use super::{name, yaml};
 /// The output flags of commands that print objects.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct OutputArgs {
-    /// Output format: json, yaml, name, wide, jsonpath=TEMPLATE, jsonpath-as-json=TEMPLATE, jsonpath-file=FILE,
+    /// Output format: json, yaml, kyaml, name, wide, jsonpath=TEMPLATE, jsonpath-as-json=TEMPLATE, jsonpath-file=FILE,
     /// go-template=TEMPLATE, custom-columns=SPEC, custom-columns-file=FILE
     #[arg(short, long, value_name = "FORMAT")]
     pub output: Option<String>,
@@ -23,7 +23,7 @@ pub struct OutputArgs {
     /// Template for -o jsonpath or -o go-template; without -o, it is used as a Go template
     #[arg(long, value_name = "TEMPLATE")]
     pub template: Option<String>,
-    /// Ignore missing fields in JSONPath templates instead of failing
+    /// Ignore missing fields in templates instead of failing
     #[arg(long, bool_flag(true))]
     pub allow_missing_template_keys: bool,
 }
@@ -33,6 +33,7 @@ pub struct OutputArgs {
 pub enum Printer {
     Json,
     Yaml,
+    Kyaml,
     /// The kind and name, such as `pod/x`.
     Name,
     /// A JSONPath template and its source text.
@@ -55,10 +56,7 @@ impl OutputArgs {
     pub fn printer(&self) -> anyhow::Result<Option<Printer>> {
         let Some(output) = self.output.as_deref().filter(|format| !format.is_empty()) else {
             return match &self.template {
-                Some(template) if !template.is_empty() => Ok(Some(Printer::GoTemplate(
-                    GoTemplate::parse(template)?,
-                    template.clone(),
-                ))),
+                Some(template) if !template.is_empty() => self.go_template(template.clone()).map(Some),
                 _ => Ok(None),
             };
         };
@@ -84,7 +82,7 @@ impl OutputArgs {
                 .filter(|text| !text.is_empty())
                 .ok_or_else(|| anyhow::anyhow!("{format_label} format specified but no {what} given"))
         };
-        Ok(Some(match format_name {
+        Ok(Some(match format_name.to_lowercase().as_str() {
             "" | "wide" => return Ok(None),
             "json" => Printer::Json,
             "yaml" => Printer::Yaml,
@@ -102,29 +100,22 @@ impl OutputArgs {
             "custom-columns-file" => Printer::Columns(CustomColumns::parse_template(&read(&require_argument(
                 "custom-columns file",
             )?)?)?),
-            "go-template" | "template" => {
-                let template = require_argument("template")?;
-                Printer::GoTemplate(
-                    GoTemplate::parse(&template).map_err(|error| {
-                        anyhow::anyhow!("error parsing template {template}, template: output:1: {error}")
-                    })?,
-                    template,
-                )
-            }
-            "go-template-file" | "templatefile" => {
-                let template = read(&require_argument("template file")?)?;
-                Printer::GoTemplate(
-                    GoTemplate::parse(&template).map_err(|error| {
-                        anyhow::anyhow!("error parsing template {template}, template: output:1: {error}")
-                    })?,
-                    template,
-                )
-            }
-            "kyaml" => bail!("this kubectl does not support kyaml: use -o yaml, or the real kubectl"),
+            "go-template" | "template" => self.go_template(require_argument("template")?)?,
+            "go-template-file" | "templatefile" => self.go_template(read(&require_argument("template file")?)?)?,
+            "kyaml" => Printer::Kyaml,
             _ => bail!(
                 "unable to match a printer suitable for the output format {output:?}, allowed formats are: {ALLOWED_FORMATS}"
             ),
         }))
+    }
+
+    fn go_template(&self, source: String) -> anyhow::Result<Printer> {
+        let template = GoTemplate::parse(&source)
+            .map_err(|error| anyhow::anyhow!("error parsing template {source}, template: output:1: {error}"))?;
+        Ok(Printer::GoTemplate(
+            template.allow_missing(self.allow_missing_template_keys),
+            source,
+        ))
     }
 
     /// Returns whether `-o wide` is set.
@@ -152,13 +143,18 @@ fn read(path: &str) -> anyhow::Result<String> {
 }
 
 impl Printer {
+    /// Returns whether the format omits `managedFields` by default.
+    pub fn hides_managed_fields(&self) -> bool {
+        matches!(self, Self::Json | Self::Yaml | Self::Kyaml | Self::Name)
+    }
+
     /// Formats an object or a list.
     ///
     /// # Errors
     /// Returns an error if a template cannot be evaluated.
     pub fn text(&self, object: &Value, show_managed_fields: bool, headers: bool) -> anyhow::Result<String> {
         let stripped;
-        let object = if show_managed_fields || !matches!(self, Self::Json | Self::Yaml) {
+        let object = if show_managed_fields || !self.hides_managed_fields() {
             object
         } else {
             stripped = without_managed_fields(object);
@@ -167,6 +163,7 @@ impl Printer {
         Ok(match self {
             Self::Json => json::pretty(object),
             Self::Yaml => yaml::text(object),
+            Self::Kyaml => trierarch_console::kyaml::text(object),
             Self::Name => items(object).into_iter().map(|item| name::name(item) + "\n").collect(),
             Self::JsonPath(path, template) => path
                 .text(object)
@@ -190,24 +187,29 @@ pub fn items(object: &Value) -> Vec<&Value> {
 
 /// Wraps objects in a `v1` List.
 pub fn list_of(objects: Vec<Value>) -> Value {
-    json!({"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": ""}, "items": objects})
+    let mut list = json!({"apiVersion": "v1", "kind": "List", "metadata": {"resourceVersion": ""}});
+    // The macro would copy the objects.
+    list["items"] = Value::Array(objects);
+    list
 }
 
 /// Returns a copy of an object or list without `metadata.managedFields`.
 pub fn without_managed_fields(object: &Value) -> Value {
     let mut object = object.clone();
-    let strip = |object: &mut Value| {
-        if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
-            metadata.remove("managedFields");
-        }
-    };
-    strip(&mut object);
+    remove_managed_fields(&mut object);
     if object["kind"].as_str().is_some_and(|kind| kind.ends_with("List"))
         && let Some(list) = object["items"].as_array_mut()
     {
-        list.iter_mut().for_each(strip);
+        list.iter_mut().for_each(remove_managed_fields);
     }
     object
+}
+
+/// Removes `metadata.managedFields` from one object.
+pub fn remove_managed_fields(object: &mut Value) {
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
+        metadata.remove("managedFields");
+    }
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! Resolves `TYPE`, `TYPE NAME...` and `TYPE/NAME...`, with comma-separated types and categories.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use anyhow::{bail, ensure};
@@ -98,4 +99,32 @@ pub fn resolve(
         }
     }
     Ok(wanted)
+}
+
+/// Returns a warning for each other resource that a short name in the arguments could mean.
+pub fn ambiguities(discovery: &Discovery, args: &[String]) -> BTreeSet<String> {
+    let prefixes = args.iter().filter_map(|arg| Some(arg.split_once('/')?.0));
+    let types: BTreeSet<&str> = args
+        .iter()
+        .take(1)
+        .flat_map(|arg| arg.split(','))
+        .chain(prefixes)
+        .collect();
+
+    let mut warnings = BTreeSet::new();
+    for word in types {
+        let has_short_name = |resource: &Resource| resource.short_names.iter().any(|short| short == word);
+        let Some(chosen) = discovery.resource(word).ok().filter(|found| has_short_name(found)) else {
+            continue;
+        };
+        for other in &discovery.resources {
+            if other.group != chosen.group && has_short_name(other) {
+                let name = other.group_resource();
+                warnings.insert(format!(
+                    "short name {word:?} could also match lower priority resource {name}"
+                ));
+            }
+        }
+    }
+    warnings
 }

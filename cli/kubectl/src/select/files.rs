@@ -1,16 +1,18 @@
 //! Resolves the objects in files to their resource types, namespaces and names.
 
+use std::sync::Arc;
+
 use anyhow::{anyhow, bail};
 use trierarch_api::LabelSelector;
 use trierarch_api::json::at;
 use trierarch_session::Session;
-use trierarch_session::discovery::Discovery;
+use trierarch_session::discovery::{Discovery, Resource};
 use trierarch_session::manifest::{FileArgs, Loaded, resolve_object};
 use trierarch_session::path_segment::Name;
 
 use super::object::FetchedObject;
 use super::selector::Selector;
-use crate::errors::{self, with_source};
+use crate::errors::with_source;
 
 impl FetchedObject {
     /// Identifies an object from a file.
@@ -29,18 +31,42 @@ impl FetchedObject {
             source: Some(manifest.source),
         })
     }
+
+    /// Identifies an object from a file without discovery. The plural is a guess that is only fit for messages.
+    pub(super) fn offline(manifest: Loaded) -> anyhow::Result<Self> {
+        let api_version = at(&manifest.object, "/apiVersion");
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        let kind = at(&manifest.object, "/kind");
+        let resource = Resource {
+            group: group.to_owned(),
+            version: version.to_owned(),
+            kind: kind.to_owned(),
+            singular: kind.to_lowercase(),
+            plural: kind.to_lowercase() + "s",
+            namespaced: manifest.object["metadata"]["namespace"].is_string(),
+            ..Resource::default()
+        };
+
+        let target = Self::new(Arc::new(resource), manifest.object)
+            .map_err(|error| with_source(error, "reading", Some(&manifest.source)))?;
+        Ok(Self {
+            source: Some(manifest.source),
+            ..target
+        })
+    }
 }
 
-/// Loads the objects whose labels in the files match the selector.
+/// Loads the objects whose labels in the files match the selector. The errors of broken files are returned next to
+/// the objects.
 ///
 /// # Errors
-/// Returns an error if a file or the selector is invalid.
-pub fn load(files: &FileArgs, labels: Option<&Selector>) -> anyhow::Result<Vec<Loaded>> {
-    let mut loaded = files.load()?;
+/// Returns the errors of [`FileArgs::load_each`], or an error if the selector is invalid.
+pub fn load_each(files: &FileArgs, labels: Option<&Selector>) -> anyhow::Result<(Vec<Loaded>, Vec<anyhow::Error>)> {
+    let (mut loaded, failures) = files.load_each()?;
     if let Some(selector) = labels.map(parse_labels).transpose()? {
         loaded.retain(|manifest| selector.matches_json(&manifest.object["metadata"]["labels"]));
     }
-    Ok(loaded)
+    Ok((loaded, failures))
 }
 
 pub(super) fn parse_labels(selector: &Selector) -> anyhow::Result<LabelSelector> {
@@ -48,15 +74,19 @@ pub(super) fn parse_labels(selector: &Selector) -> anyhow::Result<LabelSelector>
     LabelSelector::parse(text).map_err(|error| anyhow!("the provided selector {text:?} is not valid: {error}"))
 }
 
-/// Identifies all objects, or returns all errors. With `all_namespaces` there is no default namespace.
+/// Identifies objects, and adds the errors to `failures`. With `all_namespaces` there is no default namespace.
 pub(super) async fn resolve_all(
     session: &Session,
     loaded: Vec<Loaded>,
     all_namespaces: bool,
+    failures: &mut Vec<anyhow::Error>,
 ) -> anyhow::Result<Vec<FetchedObject>> {
+    if loaded.is_empty() {
+        return Ok(Vec::new());
+    }
+
     let discovery = session.discovery().await?;
     let mut targets = Vec::new();
-    let mut failures = Vec::new();
     for manifest in loaded {
         let lacks_namespace = all_namespaces && at(&manifest.object, "/metadata/namespace").is_empty();
         match FetchedObject::from_manifest(&discovery, session, manifest) {
@@ -67,6 +97,5 @@ pub(super) async fn resolve_all(
             Err(error) => failures.push(error),
         }
     }
-    errors::aggregate(failures)?;
     Ok(targets)
 }

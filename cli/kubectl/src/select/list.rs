@@ -62,6 +62,7 @@ pub fn query(filter: &ListFilter, limit: u32, token: &str) -> String {
     if !token.is_empty() {
         parts.push(format!("continue={}", escape(token)));
     }
+    parts.sort();
     if parts.is_empty() {
         String::new()
     } else {
@@ -80,10 +81,40 @@ pub async fn list(
     accept: Option<&str>,
     extra_query: &str,
 ) -> anyhow::Result<Value> {
-    let mut merged: Option<Value> = None;
+    let merge = |merged: &mut Value, body: &[u8]| -> anyhow::Result<String> {
+        let mut page = trierarch_console::json::parse(body)?;
+        let token = page
+            .get_mut("metadata")
+            .and_then(|metadata| metadata.as_object_mut()?.remove("continue"));
+
+        let part = if page["kind"] == "Table" { "rows" } else { "items" };
+        match (merged.get_mut(part), page.get_mut(part)) {
+            (Some(Value::Array(all)), Some(Value::Array(new))) => all.append(new),
+            (Some(Value::Array(_)), _) => {}
+            _ => *merged = page,
+        }
+        Ok(token.as_ref().and_then(Value::as_str).unwrap_or_default().to_owned())
+    };
+    fold_pages(session, path, filter, accept, extra_query, merge).await
+}
+
+/// Fetches all pages of a list. `add` adds the body of a page to the result, and returns its continue token.
+///
+/// # Errors
+/// Returns an error if a request or `add` fails.
+pub async fn fold_pages<T: Default>(
+    session: &Session,
+    path: &str,
+    filter: &ListFilter,
+    accept: Option<&str>,
+    extra_query: &str,
+    add: impl Fn(&mut T, &[u8]) -> anyhow::Result<String>,
+) -> anyhow::Result<T> {
+    let mut merged = T::default();
+    let mut limit = filter.chunk;
     let mut token = String::new();
     loop {
-        let mut url = format!("{path}{}", query(filter, filter.chunk, &token));
+        let mut url = format!("{path}{}", query(filter, limit, &token));
         if !extra_query.is_empty() {
             url.push(if url.contains('?') { '&' } else { '?' });
             url.push_str(extra_query);
@@ -92,30 +123,20 @@ pub async fn list(
             accept: accept.map(str::to_owned),
             ..trierarch_client::Request::get(url)
         };
-        let mut page = match session.json(request).await {
+        let response = match session.send(request).await {
             // The continue token has expired, so start again without pagination.
             Err(error) if errors::has_reason(&error, Reason::Expired) && !token.is_empty() => {
-                let unpaginated = ListFilter {
-                    chunk: 0,
-                    ..filter.clone()
-                };
-                return Box::pin(list(session, path, &unpaginated, accept, extra_query)).await;
+                merged = T::default();
+                limit = 0;
+                token.clear();
+                continue;
             }
             outcome => outcome?,
         };
-        token = page["metadata"]["continue"].as_str().unwrap_or_default().to_owned();
-        match &mut merged {
-            None => merged = Some(page),
-            Some(merged) => {
-                for part in ["items", "rows"] {
-                    if let (Some(all), Some(new)) = (merged[part].as_array_mut(), page[part].as_array_mut()) {
-                        all.append(new);
-                    }
-                }
-            }
-        }
+
+        token = add(&mut merged, &response.body)?;
         if token.is_empty() {
-            return Ok(merged.unwrap_or_default());
+            return Ok(merged);
         }
     }
 }

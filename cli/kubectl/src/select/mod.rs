@@ -11,10 +11,10 @@ mod tests;
 use anyhow::ensure;
 use trierarch_api::Reason;
 use trierarch_session::Session;
-use trierarch_session::manifest::FileArgs;
+use trierarch_session::manifest::{FileArgs, Loaded, without_validation};
 
-pub use self::files::load;
-pub use self::list::{DEFAULT_PAGE_SIZE, ListFilter, items_of, list, list_failure, query};
+pub use self::files::load_each;
+pub use self::list::{DEFAULT_PAGE_SIZE, ListFilter, fold_pages, items_of, list, list_failure, query};
 pub use self::object::{FetchedObject, ObjectSelection, fetch};
 pub use self::selector::Selector;
 use crate::errors;
@@ -26,6 +26,7 @@ pub struct Targets<'a> {
     filter: &'a ListFilter,
     type_selects_all: bool,
     uses_file_labels: bool,
+    is_local: bool,
 }
 
 impl<'a> Targets<'a> {
@@ -37,6 +38,7 @@ impl<'a> Targets<'a> {
             filter,
             type_selects_all: false,
             uses_file_labels: false,
+            is_local: false,
         }
     }
 
@@ -57,36 +59,80 @@ impl<'a> Targets<'a> {
         }
     }
 
+    /// Sets whether [`Targets::find`] returns the objects as the files have them, without any request.
+    pub fn local(self, is_local: bool) -> Self {
+        Self { is_local, ..self }
+    }
+
     /// Returns the objects and collections that the arguments refer to.
     ///
     /// # Errors
     /// Returns an error if the arguments conflict, or if any name, type or file is invalid.
     pub async fn resolve(&self, session: &Session) -> anyhow::Result<Vec<ObjectSelection>> {
+        let (wanted, failures) = self.resolve_each(session).await?;
+        errors::aggregate(failures)?;
+        Ok(wanted)
+    }
+
+    /// Works like [`Targets::resolve`], but returns the errors of broken files and objects next to the other objects.
+    ///
+    /// # Errors
+    /// Returns an error if the arguments conflict, or if a name, type or path on the command line is invalid.
+    pub async fn resolve_each(&self, session: &Session) -> anyhow::Result<(Vec<ObjectSelection>, Vec<anyhow::Error>)> {
         self.filter.check()?;
         if !self.files.is_empty() {
             return Box::pin(self.resolve_files(session)).await;
         }
 
         let discovery = session.discovery().await?;
-        arguments::resolve(
+        for warning in arguments::ambiguities(&discovery, self.words) {
+            trierarch_console::output::note(format!("Warning: {warning}"));
+        }
+
+        let wanted = arguments::resolve(
             &discovery,
             self.words,
             &session.namespace,
             self.filter,
             self.type_selects_all,
-        )
+        )?;
+        Ok((wanted, Vec::new()))
     }
 
-    /// Fetches the objects. Failed requests are returned next to the objects.
+    /// Fetches the objects. The errors of files and requests are returned next to the objects.
     ///
     /// # Errors
-    /// Returns the same errors as [`Targets::resolve`].
+    /// Returns the same errors as [`Targets::resolve_each`].
     pub async fn find(&self, session: &Session) -> anyhow::Result<(Vec<FetchedObject>, Vec<anyhow::Error>)> {
-        let wanted = self.resolve(session).await?;
-        Ok(fetch(session, wanted, self.filter).await)
+        if self.is_local {
+            return self.find_offline();
+        }
+
+        let (wanted, mut failures) = self.resolve_each(session).await?;
+        let (found, failed_requests) = fetch(session, wanted, self.filter).await;
+        failures.extend(failed_requests);
+        Ok((found, failures))
     }
 
-    async fn resolve_files(&self, session: &Session) -> anyhow::Result<Vec<ObjectSelection>> {
+    fn find_offline(&self) -> anyhow::Result<(Vec<FetchedObject>, Vec<anyhow::Error>)> {
+        self.filter.check()?;
+        ensure!(
+            self.words.is_empty() && !self.files.is_empty(),
+            "you must specify resources by --filename when --local is set."
+        );
+
+        let (loaded, mut failures) = self.load_files(self.filter.labels.as_ref())?;
+        let mut found = Vec::new();
+        for manifest in loaded {
+            match FetchedObject::offline(manifest) {
+                Ok(target) => found.push(target),
+                Err(error) => failures.push(error),
+            }
+        }
+        Ok((found, failures))
+    }
+
+    fn load_files(&self, labels: Option<&Selector>) -> anyhow::Result<(Vec<Loaded>, Vec<anyhow::Error>)> {
         ensure!(
             self.words.is_empty(),
             "when paths, URLs, or stdin is provided as input, you may not specify resource arguments as well"
@@ -96,15 +142,20 @@ impl<'a> Targets<'a> {
             "--field-selector cannot be used with files: use --selector"
         );
 
+        let (loaded, failures) = load_each(self.files, labels)?;
+        Ok((loaded, failures.into_iter().map(without_validation).collect()))
+    }
+
+    async fn resolve_files(&self, session: &Session) -> anyhow::Result<(Vec<ObjectSelection>, Vec<anyhow::Error>)> {
         let labels = self.filter.labels.as_ref();
         let live_selector = labels
             .filter(|_| !self.uses_file_labels)
             .map(files::parse_labels)
             .transpose()?;
-        let loaded = load(self.files, labels.filter(|_| self.uses_file_labels))?;
+        let (loaded, mut failures) = self.load_files(labels.filter(|_| self.uses_file_labels))?;
 
         let mut wanted = Vec::new();
-        for target in files::resolve_all(session, loaded, self.filter.all_namespaces).await? {
+        for target in files::resolve_all(session, loaded, self.filter.all_namespaces, &mut failures).await? {
             if let Some(selector) = &live_selector {
                 match session.get(&target.path()).await {
                     Ok(live) if !selector.matches_json(&live["metadata"]["labels"]) => continue,
@@ -120,7 +171,7 @@ impl<'a> Targets<'a> {
                 source: target.source,
             });
         }
-        Ok(wanted)
+        Ok((wanted, failures))
     }
 }
 
@@ -129,5 +180,20 @@ impl<'a> Targets<'a> {
 /// # Errors
 /// Returns an error if any file, kind or name is invalid.
 pub async fn manifests(session: &Session, files: &FileArgs) -> anyhow::Result<Vec<FetchedObject>> {
-    files::resolve_all(session, files.load()?, false).await
+    let (found, failures) = manifests_each(session, files).await?;
+    errors::aggregate(failures)?;
+    Ok(found)
+}
+
+/// Returns the objects as the files have them, together with the errors of broken files and objects.
+///
+/// # Errors
+/// Returns the errors of [`FileArgs::load_each`], or an error if discovery fails.
+pub async fn manifests_each(
+    session: &Session,
+    files: &FileArgs,
+) -> anyhow::Result<(Vec<FetchedObject>, Vec<anyhow::Error>)> {
+    let (loaded, mut failures) = files.load_each()?;
+    let found = files::resolve_all(session, loaded, false, &mut failures).await?;
+    Ok((found, failures))
 }

@@ -95,7 +95,7 @@ fn queries_are_escaped() {
     };
     assert_eq!(
         query(&filter, 5, "t=="),
-        "?labelSelector=a%20in%20%28b%2Cc%29&fieldSelector=x%3Dy&limit=5&continue=t%3D%3D"
+        "?continue=t%3D%3D&fieldSelector=x%3Dy&labelSelector=a%20in%20%28b%2Cc%29&limit=5"
     );
     assert_eq!(query(&ListFilter::default(), 0, ""), "");
 }

@@ -1,4 +1,4 @@
-//! `explain`: documents the fields of a resource type, using the server's OpenAPI v3 schema.
+//! `explain`: documents the fields of a resource type, using the server's OpenAPI schema.
 
 use anyhow::bail;
 use serde_json::Value;
@@ -25,13 +25,16 @@ pub struct Args {
     /// Resource type or field to explain: TYPE[.FIELD...]
     pub what: Option<String>,
     /// List all nested fields, without their descriptions
-    #[arg(long, bool_flag(false))]
+    #[arg(short = 'R', long, bool_flag(false))]
     pub recursive: bool,
+    /// With --recursive, the number of levels to list; 0 lists all
+    #[arg(long, default_value_t = 0)]
+    pub max_depth: usize,
     /// API version of the resource type, such as apps/v1
     #[arg(long)]
     pub api_version: Option<String>,
-    /// Output format; only plaintext is supported
-    #[arg(short, long, default_value = "plaintext", hide = true)]
+    /// Schema to read: plaintext (OpenAPI v3) or plaintext-openapiv2
+    #[arg(short, long, default_value = "plaintext")]
     pub output: String,
 }
 
@@ -45,12 +48,18 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
             "You must specify the type of resource to explain. Use \"kubectl api-resources\" for a complete list of supported resources."
         )
     };
-    if args.output != "plaintext" {
-        bail!(
-            "only plaintext output is supported: use the upstream kubectl for -o {}",
-            args.output
-        );
-    }
+    let is_v2 = match args.output.as_str() {
+        "plaintext" => false,
+        "plaintext-openapiv2" => true,
+        other => bail!("unrecognized format: {other}"),
+    };
+    let depth_max = match (args.recursive, args.max_depth) {
+        (false, 0) => None,
+        (false, _) => bail!("--max-depth requires --recursive"),
+        (true, 0) => Some(usize::MAX),
+        (true, depth) => Some(depth),
+    };
+
     let discovery = session.discovery().await?;
     // The type may include a group (`deployments.apps.spec` or `deploy.spec`), so try the longest prefix first.
     let words: Vec<&str> = what.split('.').collect();
@@ -70,13 +79,19 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
             None => bail!("couldn't find resource for \"{version}, Kind={}\"", resource.kind),
         }
     }
-    let path = if resource.group.is_empty() {
+    let path = if is_v2 {
+        "/openapi/v2".to_owned()
+    } else if resource.group.is_empty() {
         format!("/openapi/v3/api/{}", resource.version)
     } else {
         format!("/openapi/v3/apis/{}/{}", resource.group, resource.version)
     };
     let document = session.get(&path).await?;
-    let schemas = &document["components"]["schemas"];
+    let schemas = if is_v2 {
+        &document["definitions"]
+    } else {
+        &document["components"]["schemas"]
+    };
     let matches_kind = |schema: &&Value| {
         schema["x-kubernetes-group-version-kind"]
             .as_array()
@@ -110,7 +125,7 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     ));
     emit(&escaped(&text))?;
     // Escape the descriptions: they come from the author of the resource type and are untrusted.
-    emit(&escaped(&explain(schemas, schema, fields, args.recursive)?))
+    emit(&escaped(&explain(schemas, schema, fields, depth_max)?))
 }
 
 /// Returns the schema that `schema` references, or `schema` itself if it is not a reference.
@@ -170,7 +185,8 @@ fn type_name(schemas: &Value, schema: &Value) -> String {
     }
 }
 
-fn explain(schemas: &Value, root: &Value, fields: &[&str], recursive: bool) -> anyhow::Result<String> {
+/// Documents a field. With `depth_max`, lists that many levels of nested fields without descriptions.
+fn explain(schemas: &Value, root: &Value, fields: &[&str], depth_max: Option<usize>) -> anyhow::Result<String> {
     let mut current = root;
     let mut text = String::new();
     let mut description = root["description"].as_str().unwrap_or_default().to_owned();
@@ -227,7 +243,7 @@ fn explain(schemas: &Value, root: &Value, fields: &[&str], recursive: bool) -> a
             target,
             properties,
             INDENT,
-            recursive,
+            depth_max,
             &mut Vec::new(),
             &mut text,
         );
@@ -255,10 +271,11 @@ fn write_fields(
     target: &Value,
     properties: &serde_json::Map<String, Value>,
     indent: usize,
-    recursive: bool,
-    ancestors: &mut Vec<String>,
+    depth_max: Option<usize>,
+    ancestors: &mut Vec<*const Value>,
     text: &mut String,
 ) {
+    let recursive = depth_max.is_some();
     let required: Vec<&str> = target["required"]
         .as_array()
         .into_iter()
@@ -303,16 +320,16 @@ fn write_fields(
             let nested_schema = element_schema(schemas, property);
             if let Some(inner_properties) = nested_schema["properties"].as_object() {
                 // Stop at recursive types, such as `JSONSchemaProps`.
-                if ancestors.contains(&kind) {
+                if ancestors.contains(&std::ptr::from_ref(nested_schema)) || depth_max == Some(ancestors.len() + 1) {
                     continue;
                 }
-                ancestors.push(kind);
+                ancestors.push(std::ptr::from_ref(nested_schema));
                 write_fields(
                     schemas,
                     nested_schema,
                     inner_properties,
                     indent + INDENT,
-                    recursive,
+                    depth_max,
                     ancestors,
                     text,
                 );
@@ -379,19 +396,21 @@ mod tests {
     #[test]
     fn fields_are_listed_with_types_and_descriptions() {
         let schemas = schemas();
-        let text = explain(&schemas, &schemas["io.x.Thing"], &[], false).expect("it exists");
+        let text = explain(&schemas, &schemas["io.x.Thing"], &[], None).expect("it exists");
         assert!(
             text.contains("  labels\t<map[string]string>\n    <no description>\n\n  spec\t<Spec>\n    The spec.\n"),
             "{text}"
         );
-        let nested = explain(&schemas, &schemas["io.x.Thing"], &["spec", "list"], false).expect("it exists");
+        let nested = explain(&schemas, &schemas["io.x.Thing"], &["spec", "list"], None).expect("it exists");
         assert!(
             nested.starts_with("FIELD: list <[]Spec>\n") && nested.contains("name\t<string> -required-\n"),
             "{nested}"
         );
-        assert!(explain(&schemas, &schemas["io.x.Thing"], &["zzz"], false).is_err());
-        let all = explain(&schemas, &schemas["io.x.Thing"], &[], true).expect("it ends");
+        assert!(explain(&schemas, &schemas["io.x.Thing"], &["zzz"], None).is_err());
+        let all = explain(&schemas, &schemas["io.x.Thing"], &[], Some(usize::MAX)).expect("it ends");
         assert!(all.contains("    list\t<[]Spec>\n"), "{all}");
+        let top = explain(&schemas, &schemas["io.x.Thing"], &[], Some(1)).expect("it exists");
+        assert!(top.contains("spec") && !top.contains("list"), "{top}");
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::pin::pin;
 use anyhow::bail;
 use futures::StreamExt as _;
 use serde_json::{Value, json};
+use trierarch_api::json::at;
 use trierarch_api::{ApiError, Reason};
 use trierarch_client::{Request, watch};
 use trierarch_console::jsonpath::{self, JsonPath, SortKey};
@@ -15,8 +16,8 @@ use trierarch_session::manifest::FileArgs;
 use trierarch_session::path_segment::subresource_suffix;
 
 use crate::errors::{self, Usage};
-use crate::print::printer::list_of;
-use crate::print::table::{TableOptions, TablePrinter, sort_rows};
+use crate::print::printer::{list_of, remove_managed_fields};
+use crate::print::table::{Table, TableOptions, TablePrinter, sort_rows};
 use crate::print::{OutputArgs, Printer};
 use crate::select::{self, DEFAULT_PAGE_SIZE, ListFilter, ObjectSelection, Selector, Targets};
 
@@ -83,7 +84,7 @@ pub struct Args {
     pub subresource: Option<String>,
     /// Send a GET request to this raw API path and print the response
     #[arg(long, value_name = "PATH")]
-    #[arg(conflicts_with_all = ["filename", "output", "template", "field_selector", "sort_by", "subresource"])]
+    #[arg(conflicts_with_all = ["filename", "kustomize", "output", "template", "field_selector", "sort_by", "subresource"])]
     pub raw: Option<String>,
     /// Maximum number of objects to fetch per list request
     #[arg(long, default_value_t = DEFAULT_PAGE_SIZE)]
@@ -157,16 +158,17 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     let printer = args.output.printer()?;
 
     let filter = args.list_options();
-    let wanted = Targets::new(&args.what, &args.files, &filter)
+    let (wanted, failures) = Targets::new(&args.what, &args.files, &filter)
         .type_selects_all(true)
-        .resolve(session)
+        .resolve_each(session)
         .await?;
     if args.watch || args.watch_only {
+        errors::aggregate(failures)?;
         return watch_objects(session, &args, wanted, printer.as_ref(), &filter).await;
     }
     match printer {
-        Some(printer) => print_objects(session, &args, wanted, &printer, &filter).await,
-        None => print_tables(session, &args, wanted, &filter).await,
+        Some(printer) => print_objects(session, &args, wanted, &printer, &filter, failures).await,
+        None => print_tables(session, &args, wanted, &filter, failures).await,
     }
 }
 
@@ -253,6 +255,7 @@ async fn read(
 fn sort_path(args: &Args) -> anyhow::Result<Option<JsonPath>> {
     args.sort_by
         .as_deref()
+        .filter(|path| !path.is_empty())
         .map(|path| JsonPath::parse_allowing_missing(&jsonpath::relaxed(path)?))
         .transpose()
 }
@@ -287,25 +290,78 @@ fn as_table(response: Value) -> Value {
         {"name": "Name", "type": "string", "format": "name", "priority": 0}, {"name": "Age", "type": "string", "priority": 0}]})
 }
 
+/// Fetches a table. Unless it is to be sorted, only the parts that are printed are kept of each page.
+async fn read_table(
+    session: &Session,
+    args: &Args,
+    wanted: &ObjectSelection,
+    filter: &ListFilter,
+    sorter: Option<&JsonPath>,
+) -> anyhow::Result<Table> {
+    let accept = args.server_print.then_some(TABLE_ACCEPT);
+    let (ObjectSelection::All { resource, .. }, None) = (wanted, sorter) else {
+        let mut table = as_table(read(session, args, wanted, filter, accept).await?);
+        if let Some(path) = sorter {
+            sort_rows(&mut table, |object| SortKey::of(path, object));
+        }
+        return Ok(Table::from(&table));
+    };
+
+    let add = |table: &mut Table, body: &[u8]| -> anyhow::Result<String> {
+        if let Some(token) = table.add_page(body, args.show_labels || !args.label_columns.is_empty()) {
+            return Ok(token);
+        }
+        let page = trierarch_console::json::parse(body)?;
+        let token = at(&page, "/metadata/continue").to_owned();
+        table.add(&as_table(page));
+        Ok(token)
+    };
+    select::fold_pages(session, &api_path(args, wanted)?, filter, accept, "", add)
+        .await
+        .map_err(|error| select::list_failure(resource, filter, error))
+}
+
+/// Fetches objects. Managed fields, which are often their largest part, can be dropped from each page as it arrives.
+async fn read_objects(
+    session: &Session,
+    args: &Args,
+    wanted: &ObjectSelection,
+    filter: &ListFilter,
+    keep_managed_fields: bool,
+) -> anyhow::Result<Vec<Value>> {
+    let trim = |mut object: Value| {
+        if !keep_managed_fields {
+            remove_managed_fields(&mut object);
+        }
+        object
+    };
+    let path = api_path(args, wanted)?;
+    let ObjectSelection::All { resource, .. } = wanted else {
+        return Ok(vec![trim(session.get(&path).await?)]);
+    };
+
+    let add = |objects: &mut Vec<Value>, body: &[u8]| -> anyhow::Result<String> {
+        let mut page = trierarch_console::json::parse(body)?;
+        objects.extend(select::items_of(resource, &mut page).into_iter().map(trim));
+        Ok(at(&page, "/metadata/continue").to_owned())
+    };
+    select::fold_pages(session, &path, filter, None, "", add)
+        .await
+        .map_err(|error| select::list_failure(resource, filter, error))
+}
+
 async fn print_tables(
     session: &Session,
     args: &Args,
     wanted: Vec<ObjectSelection>,
     filter: &ListFilter,
+    mut failures: Vec<anyhow::Error>,
 ) -> anyhow::Result<()> {
-    let accept = args.server_print.then_some(TABLE_ACCEPT);
     let sorter = sort_path(args)?;
-    let mut failures = Vec::new();
-    let mut read_tables: Vec<(ObjectSelection, Value)> = Vec::new();
+    let mut read_tables: Vec<(ObjectSelection, Table)> = Vec::new();
     for selection in wanted {
-        match read(session, args, &selection, filter, accept).await {
-            Ok(response) => {
-                let mut table = as_table(response);
-                if let Some(path) = &sorter {
-                    sort_rows(&mut table, |object| SortKey::of(path, object));
-                }
-                read_tables.push((selection, table));
-            }
+        match Box::pin(read_table(session, args, &selection, filter, sorter.as_ref())).await {
+            Ok(table) => read_tables.push((selection, table)),
             Err(error) if args.ignore_not_found && errors::has_reason(&error, Reason::NotFound) => {}
             Err(error) => failures.push(error),
         }
@@ -317,19 +373,14 @@ async fn print_tables(
     let with_kind = args.show_kind || kinds.iter().any(|kind| *kind != kinds[0]);
     let all_namespaced = !args.all_namespaces && read_tables.iter().all(|(wanted, _)| resource_of(wanted).namespaced);
     let mut output = String::new();
-    let mut at = 0;
-    while at < read_tables.len() {
-        // Consecutive tables of the same kind share a header and column widths.
-        let end = (at..kinds.len())
-            .find(|other| kinds[*other] != kinds[at])
-            .unwrap_or(kinds.len());
-        let group: Vec<&Value> = read_tables[at..end].iter().map(|(_, table)| table).collect();
-        let text = TablePrinter::new(table_options(args, &read_tables[at].0, with_kind)).print(&group, None);
+    // Consecutive tables of the same kind share a header and column widths.
+    for group in read_tables.chunk_by_mut(|left, right| resource_of(&left.0) == resource_of(&right.0)) {
+        let tables = group.iter_mut().map(|(_, table)| std::mem::take(table)).collect();
+        let text = TablePrinter::new(table_options(args, &group[0].0, with_kind)).print_tables(tables, None);
         if !text.is_empty() && !output.is_empty() && !args.no_headers {
             output.push('\n');
         }
         output.push_str(&text);
-        at = end;
     }
     emit(&output)?;
     if output.is_empty() && !args.ignore_not_found && failures.is_empty() {
@@ -348,17 +399,23 @@ async fn print_objects(
     wanted: Vec<ObjectSelection>,
     printer: &Printer,
     filter: &ListFilter,
+    mut failures: Vec<anyhow::Error>,
 ) -> anyhow::Result<()> {
     let sorter = sort_path(args)?;
-    let single = matches!(wanted.as_slice(), [ObjectSelection::One { .. }]);
-    let mut failures = Vec::new();
+    let single = failures.is_empty() && matches!(wanted.as_slice(), [ObjectSelection::One { .. }]);
+    let keep_managed_fields = args.output.show_managed_fields || !printer.hides_managed_fields();
     let mut objects = Vec::new();
     for selection in wanted {
-        match read(session, args, &selection, filter, None).await {
-            Ok(mut response) => match &selection {
-                ObjectSelection::One { .. } => objects.push(response),
-                ObjectSelection::All { resource, .. } => objects.extend(select::items_of(resource, &mut response)),
-            },
+        match Box::pin(read_objects(
+            session,
+            args,
+            &selection,
+            filter,
+            keep_managed_fields || sorter.is_some(),
+        ))
+        .await
+        {
+            Ok(found) => objects.extend(found),
             Err(error) if args.ignore_not_found && errors::has_reason(&error, Reason::NotFound) => {}
             Err(error) => failures.push(error),
         }
@@ -368,12 +425,24 @@ async fn print_objects(
     }
     if let Some(path) = &sorter {
         objects.sort_by_cached_key(|object| SortKey::of(path, object));
+        if !keep_managed_fields {
+            objects.iter_mut().for_each(remove_managed_fields);
+        }
     }
     let object = match (single, objects.len()) {
         (true, 1) => objects.remove(0),
         _ => list_of(objects),
     };
-    emit(&printer.text(&object, args.output.show_managed_fields, !args.no_headers)?)?;
+
+    let text = printer.text(&object, true, !args.no_headers);
+    if let (Err(error), Printer::GoTemplate(..)) = (&text, printer) {
+        // The real kubectl reports this error on standard output too.
+        emit(&format!(
+            "Error executing template: {}\n",
+            trierarch_console::terminal::escaped(&error.to_string())
+        ))?;
+    }
+    emit(&text?)?;
     errors::aggregate(failures)
 }
 
@@ -392,15 +461,21 @@ async fn watch_objects(
     } else {
         None
     };
-    let initial = match read(session, args, target, filter, accept).await {
+    let mut initial = match read(session, args, target, filter, accept).await {
         Err(error) if args.ignore_not_found && errors::has_reason(&error, Reason::NotFound) => {
             return Ok(());
         }
         outcome => outcome?,
     };
+    if let (ObjectSelection::All { resource, .. }, Some(_)) = (target, printer) {
+        let items = select::items_of(resource, &mut initial);
+        initial["items"] = Value::Array(items);
+    }
+
     let mut watch_printer = WatchPrinter {
         args,
         printer,
+        is_first: true,
         table: TablePrinter::new(table_options(args, target, args.show_kind)),
     };
     if !args.watch_only {
@@ -435,7 +510,6 @@ async fn watch_objects(
             )
         }
     };
-    let mut skip_first_event = matches!(target, ObjectSelection::One { .. });
     let query = select::query(&selection, 0, "");
     let separator = if query.is_empty() { "?" } else { "&" };
     let path = format!(
@@ -447,8 +521,28 @@ async fn watch_objects(
         timeout: session.request_timeout(),
         ..Request::get(path)
     };
+    print_events(
+        session,
+        request,
+        watch_printer,
+        matches!(target, ObjectSelection::One { .. }),
+    )
+    .await
+}
+
+async fn print_events(
+    session: &Session,
+    request: Request,
+    mut watch_printer: WatchPrinter<'_>,
+    mut skip_first_event: bool,
+) -> anyhow::Result<()> {
+    let start = trierarch_console::clock::instant();
     let mut lines = pin!(watch::lines(session.stream(request).await?));
     while let Some(line) = lines.next().await {
+        // Scripts use `--request-timeout` to watch for a fixed time, so reaching it is not an error.
+        if line.is_err() && session.request_timeout().is_some_and(|limit| start.elapsed() >= limit) {
+            break;
+        }
         let event: Value = serde_json::from_slice(&line?)?;
         let kind = event["type"].as_str().unwrap_or_default();
         match kind {
@@ -462,8 +556,8 @@ async fn watch_objects(
             }
             _ => {}
         }
-        if std::mem::take(&mut skip_first_event) && !args.watch_only {
-            // The initial state and the column headers have already been printed.
+        if std::mem::take(&mut skip_first_event) {
+            // This event repeats the initial state.
             continue;
         }
         watch_printer.show(&event["object"], kind)?;
@@ -474,6 +568,7 @@ async fn watch_objects(
 struct WatchPrinter<'a> {
     args: &'a Args,
     printer: Option<&'a Printer>,
+    is_first: bool,
     table: TablePrinter,
 }
 
@@ -490,8 +585,10 @@ impl WatchPrinter<'_> {
             } else {
                 item.clone()
             };
-            let mut text = printer.text(&document, self.args.output.show_managed_fields, false)?;
-            if matches!(printer, Printer::Yaml) {
+            let is_first = std::mem::take(&mut self.is_first);
+            let headers = is_first && !self.args.no_headers;
+            let mut text = printer.text(&document, self.args.output.show_managed_fields, headers)?;
+            if !is_first && matches!(printer, Printer::Yaml) {
                 text.insert_str(0, "---\n");
             }
             emit(&text)?;

@@ -34,7 +34,7 @@ pub struct ResourcesArgs {
     /// List only resources that belong to all of these comma-separated categories
     #[arg(long, value_delimiter = ',')]
     pub categories: Vec<String>,
-    /// Output format: name, wide, json or yaml
+    /// Output format: name, wide, json, yaml or kyaml
     #[arg(short, long)]
     pub output: Option<String>,
     /// Do not print column headers
@@ -44,8 +44,11 @@ pub struct ResourcesArgs {
     #[arg(long)]
     pub sort_by: Option<String>,
     /// Allow cached discovery data; this kubectl caches nothing
-    #[arg(long, bool_flag(false), hide = true)]
+    #[arg(long, bool_flag(false))]
     pub cached: bool,
+    /// Has no effect, because resource types have no managed fields
+    #[arg(long = "show-managed-fields", bool_flag(false))]
+    _show_managed_fields: bool,
 }
 
 fn filter_and_sort(all: &[Arc<Resource>], args: &ResourcesArgs) -> Vec<Arc<Resource>> {
@@ -80,7 +83,7 @@ fn filter_and_sort(all: &[Arc<Resource>], args: &ResourcesArgs) -> Vec<Arc<Resou
 /// # Errors
 /// Returns an error if a flag is invalid or the discovery request fails.
 pub async fn resources(session: &Session, args: ResourcesArgs) -> anyhow::Result<()> {
-    if let Some(other) = args.sort_by.as_deref().filter(|by| !["name", "kind"].contains(by)) {
+    if let Some(other) = args.sort_by.as_deref().filter(|by| !["", "name", "kind"].contains(by)) {
         bail!("--sort-by accepts only name or kind, not {other:?}");
     }
     let discovery = session.discovery().await?;
@@ -96,7 +99,7 @@ pub async fn resources(session: &Session, args: ResourcesArgs) -> anyhow::Result
                     .collect::<String>(),
             );
         }
-        Some(form @ ("json" | "yaml")) => {
+        Some(form @ ("json" | "yaml" | "kyaml")) => {
             let entries: Vec<Value> = found
                 .iter()
                 .map(|r| {
@@ -113,10 +116,10 @@ pub async fn resources(session: &Session, args: ResourcesArgs) -> anyhow::Result
                 })
                 .collect();
             let list = json!({"kind": "APIResourceList", "apiVersion": "v1", "groupVersion": "", "resources": entries});
-            return emit(&if form == "json" {
-                json_text::pretty(&list)
-            } else {
-                yaml::text(&list)
+            return emit(&match form {
+                "json" => json_text::pretty(&list),
+                "yaml" => yaml::text(&list),
+                _ => trierarch_console::kyaml::text(&list),
             });
         }
         Some(other) => bail!("--output {other} is not available"),
@@ -197,6 +200,11 @@ pub async fn check_server_version(session: &Session) -> anyhow::Result<()> {
 /// Returns an error if the output format is invalid or the request to the server fails.
 pub async fn version(session: Option<&Session>, args: VersionArgs) -> anyhow::Result<()> {
     let mut versions = json!({"clientVersion": client_version()});
+    let kustomize = trierarch_session::kustomize::version();
+    if let Some(version) = &kustomize {
+        versions["kustomizeVersion"] = json!(version);
+    }
+
     let mut failure = None;
     if let Some(session) = session {
         match session.get("/version").await {
@@ -213,6 +221,9 @@ pub async fn version(session: Option<&Session>, args: VersionArgs) -> anyhow::Re
                 "Client Version: {}",
                 trierarch_api::release::kubernetes_version()
             ))?;
+            if let Some(version) = kustomize {
+                line(format!("Kustomize Version: {version}"))?;
+            }
             if let Some(version) = versions["serverVersion"]["gitVersion"].as_str() {
                 line(format!("Server Version: {version}"))?;
             }
@@ -224,18 +235,25 @@ pub async fn version(session: Option<&Session>, args: VersionArgs) -> anyhow::Re
 /// Arguments of `cluster-info`.
 #[derive(clap::Args, Debug)]
 pub struct ClusterInfoArgs {
-    /// Subcommand; dump is not supported (use the upstream kubectl)
-    pub what: Option<String>,
+    #[command(subcommand)]
+    command: Option<ClusterInfoCommand>,
+}
+
+#[derive(clap::Subcommand, Debug)]
+enum ClusterInfoCommand {
+    /// Write nodes, workloads, events and logs for troubleshooting
+    Dump(super::dump::Args),
 }
 
 /// Prints the addresses of the control plane and the cluster services.
 ///
 /// # Errors
-/// Returns an error if a subcommand is given or the request to the server fails.
+/// Returns an error if a request to the server fails.
 pub async fn cluster_info(session: &Session, args: ClusterInfoArgs) -> anyhow::Result<()> {
-    if args.what.is_some() {
-        bail!("cluster-info dump is not supported: use the upstream kubectl");
+    if let Some(ClusterInfoCommand::Dump(dump)) = args.command {
+        return Box::pin(super::dump::run(session, dump)).await;
     }
+
     let colour = |code: &'static str| if std::io::stdout().is_terminal() { code } else { "" };
     let (green, yellow, reset) = (colour("\u{1b}[0;32m"), colour("\u{1b}[0;33m"), colour("\u{1b}[0m"));
     let server = session.client.server().trim_end_matches('/').to_owned();

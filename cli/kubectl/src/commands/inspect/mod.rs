@@ -2,6 +2,7 @@
 
 pub mod auth;
 pub mod describe;
+mod dump;
 pub mod explain;
 pub mod get;
 pub mod history;

@@ -1,14 +1,31 @@
 //! Code shared by the commands that modify objects: dry runs, server-side validation and result messages.
 
-use std::cell::Cell;
+mod change_cause;
 
-use anyhow::bail;
-use serde_json::Value;
+use std::cell::Cell;
+use std::sync::LazyLock;
+
+use anyhow::{bail, ensure};
+use serde_json::{Value, json};
 use trierarch_client::{PatchKind, Request};
 use trierarch_console::output::emit;
+use trierarch_session::bool_flag::BoolFlag as _;
 use trierarch_session::{Session, escape};
 
 use super::print::{OutputArgs, Printer, name};
+
+/// The annotation that `--record` sets.
+pub const CHANGE_CAUSE_ANNOTATION: &str = "kubernetes.io/change-cause";
+
+/// This process's command line for `--record`. Its first use prints the deprecation notice.
+static CHANGE_CAUSE: LazyLock<String> = LazyLock::new(|| {
+    trierarch_console::output::note("Flag --record has been deprecated, --record will be removed in the future");
+
+    let words: Vec<_> = std::env::args_os().collect();
+    let words = crate::called_as_kubectl(&words).unwrap_or_default();
+    let words: Vec<_> = words.iter().map(|word| word.to_string_lossy().into_owned()).collect();
+    change_cause::format(&crate::command(), &words)
+});
 
 /// `--dry-run`.
 #[derive(clap::Args, Clone, Debug, Default)]
@@ -48,6 +65,80 @@ impl DryRunArgs {
             }
             other => bail!("Invalid dry-run value ({other}). Must be \"none\", \"server\", or \"client\"."),
         })
+    }
+}
+
+/// `--local`.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub struct LocalArgs {
+    /// Print the result for the objects in the files, without contacting the server
+    #[arg(long, bool_flag(false))]
+    pub local: bool,
+}
+
+impl LocalArgs {
+    /// Checks that the dry-run mode needs no server.
+    ///
+    /// # Errors
+    /// Returns an error, worded as in kubectl, for `--local --dry-run=server`.
+    pub fn check(&self, dry_run: DryRun) -> anyhow::Result<()> {
+        ensure!(
+            !self.local || dry_run != DryRun::Server,
+            "cannot specify --local and --dry-run=server - did you mean --dry-run=client?"
+        );
+        Ok(())
+    }
+}
+
+/// `--field-manager`.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub struct ManagerArgs {
+    /// Name to record as the owner of the changed fields; the default depends on the command
+    #[arg(long, value_name = "NAME")]
+    field_manager: Option<String>,
+}
+
+impl ManagerArgs {
+    /// Returns the flag's value, or the command's default.
+    pub fn or<'a>(&'a self, default: &'a str) -> &'a str {
+        self.field_manager.as_deref().unwrap_or(default)
+    }
+}
+
+/// `--record`.
+#[derive(clap::Args, Clone, Debug, Default)]
+pub struct RecordArgs {
+    /// Store this command line in the annotation kubernetes.io/change-cause (deprecated)
+    #[arg(long, bool_flag(false), hide = true)]
+    record: bool,
+}
+
+impl RecordArgs {
+    /// Sets the change cause if the flag is given. Malformed metadata is left for the server to refuse.
+    pub fn stamp(&self, object: &mut Value) {
+        let can_hold_keys = |value: &Value| value.is_object() || value.is_null();
+        let metadata = &object["metadata"];
+        if self.record
+            && [&*object, metadata, &metadata["annotations"]]
+                .into_iter()
+                .all(can_hold_keys)
+        {
+            object["metadata"]["annotations"][CHANGE_CAUSE_ANNOTATION] = CHANGE_CAUSE.as_str().into();
+        }
+    }
+
+    /// Sets the change cause of a stored object if the flag is given, and returns the object.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`patch`].
+    pub async fn record(&self, session: &Session, path: &str, query: &str, object: Value) -> anyhow::Result<Value> {
+        if !self.record || object["metadata"]["annotations"][CHANGE_CAUSE_ANNOTATION] == CHANGE_CAUSE.as_str() {
+            return Ok(object);
+        }
+
+        let mut change = json!({});
+        self.stamp(&mut change);
+        Box::pin(patch(session, path, query, PatchKind::Merge, &change)).await
     }
 }
 

@@ -1,7 +1,91 @@
-//! Prints server-side tables (`meta.k8s.io/v1` Table): selects the columns and aligns them.
+//! Internal: prints server-side tables (`meta.k8s.io/v1` Table): selects the columns and aligns them.
 
+use serde::Deserialize;
 use serde_json::Value;
-use trierarch_console::terminal::escaped;
+
+use crate::terminal::escaped;
+
+/// The parts of a table that can be printed. Most bytes of a response are other metadata, which is never allocated.
+#[derive(Debug, Default)]
+pub struct Table {
+    columns: Vec<Value>,
+    rows: Vec<Row>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Page {
+    kind: String,
+    metadata: Value,
+    column_definitions: Vec<Value>,
+    rows: Vec<Row>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Row {
+    cells: Box<[Value]>,
+    object: RowObject,
+}
+
+#[derive(Debug, Deserialize)]
+struct RowObject {
+    metadata: RowMetadata,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct RowMetadata {
+    namespace: String,
+    labels: Value,
+}
+
+impl Table {
+    /// Adds the rows of a response, and returns its continue token. Returns `None` and adds nothing unless the response
+    /// is a table with metadata in each row.
+    pub fn add_page(&mut self, body: &[u8], keep_labels: bool) -> Option<String> {
+        let mut page = serde_json::from_slice::<Page>(body)
+            .ok()
+            .filter(|page| page.kind == "Table")?;
+        if !keep_labels {
+            for row in &mut page.rows {
+                row.object.metadata.labels = Value::Null;
+            }
+        }
+
+        if self.columns.is_empty() {
+            self.columns = page.column_definitions;
+        }
+        self.rows.append(&mut page.rows);
+        Some(page.metadata["continue"].as_str().unwrap_or_default().to_owned())
+    }
+
+    /// Adds the rows of a parsed table, in which any part may be absent.
+    pub fn add(&mut self, table: &Value) {
+        if self.columns.is_empty() {
+            self.columns = table["columnDefinitions"].as_array().cloned().unwrap_or_default();
+        }
+
+        for row in table["rows"].as_array().into_iter().flatten() {
+            let metadata = &row["object"]["metadata"];
+            let metadata = RowMetadata {
+                namespace: metadata["namespace"].as_str().unwrap_or_default().to_owned(),
+                labels: metadata["labels"].clone(),
+            };
+            self.rows.push(Row {
+                cells: row["cells"].as_array().into_iter().flatten().cloned().collect(),
+                object: RowObject { metadata },
+            });
+        }
+    }
+}
+
+impl From<&Value> for Table {
+    fn from(value: &Value) -> Self {
+        let mut table = Self::default();
+        table.add(value);
+        table
+    }
+}
 
 /// The options for printing a table.
 #[derive(Clone, Debug, Default)]
@@ -46,6 +130,11 @@ impl TablePrinter {
     /// Formats several tables with common column widths. `event` is a watch event's type, if it is to be shown as a
     /// column.
     pub fn print(&mut self, tables: &[&Value], event: Option<&str>) -> String {
+        self.print_tables(tables.iter().map(|table| Table::from(*table)).collect(), event)
+    }
+
+    /// Works like [`TablePrinter::print`], and frees each row once it is formatted.
+    pub fn print_tables(&mut self, tables: Vec<Table>, event: Option<&str>) -> String {
         let mut lines = Vec::new();
         for table in tables {
             self.lines(table, event, &mut lines);
@@ -53,14 +142,12 @@ impl TablePrinter {
         self.align(&lines)
     }
 
-    fn lines(&mut self, table: &Value, event: Option<&str>, lines: &mut Vec<Vec<String>>) {
-        let empty = Vec::new();
-        let definitions = table["columnDefinitions"].as_array().unwrap_or(&empty);
-        if !definitions.is_empty() && *definitions != self.columns {
-            self.columns.clone_from(definitions);
+    fn lines(&mut self, table: Table, event: Option<&str>, lines: &mut Vec<Vec<String>>) {
+        let Table { columns, rows } = table;
+        if !columns.is_empty() && columns != self.columns {
+            self.columns = columns;
             self.printed_header = false;
         }
-        let rows = table["rows"].as_array().unwrap_or(&empty);
         if rows.is_empty() {
             return;
         }
@@ -68,7 +155,7 @@ impl TablePrinter {
             lines.push(self.header(event.is_some()));
         }
         self.printed_header = true;
-        lines.extend(rows.iter().map(|row| self.row(row, event)));
+        lines.extend(rows.into_iter().map(|row| self.row(&row, event)));
     }
 
     fn visible_columns(&self) -> impl Iterator<Item = (usize, &Value)> {
@@ -106,17 +193,17 @@ impl TablePrinter {
         cells.into_iter().map(one_line).collect()
     }
 
-    fn row(&self, row: &Value, event: Option<&str>) -> Vec<String> {
-        let metadata = &row["object"]["metadata"];
+    fn row(&self, row: &Row, event: Option<&str>) -> Vec<String> {
+        let metadata = &row.object.metadata;
         let mut cells = Vec::new();
         if let Some(event) = event {
             cells.push(format!("{event:<8}"));
         }
         if self.options.with_namespace {
-            cells.push(metadata["namespace"].as_str().unwrap_or_default().to_owned());
+            cells.push(metadata.namespace.clone());
         }
         for (at, column) in self.visible_columns() {
-            let mut cell = cell_text(&row["cells"][at]);
+            let mut cell = row.cells.get(at).map(cell_text).unwrap_or_default();
             if let Some(kind) = &self.options.kind
                 && column["format"] == "name"
                 && column["type"] == "string"
@@ -125,7 +212,7 @@ impl TablePrinter {
             }
             cells.push(cell);
         }
-        let labels = &metadata["labels"];
+        let labels = &metadata.labels;
         for label in &self.options.label_columns {
             cells.push(labels[label].as_str().unwrap_or("").to_owned());
         }
@@ -194,7 +281,7 @@ fn one_line(text: String) -> String {
 }
 
 /// Orders the rows of a table by the given key of each row's object.
-pub fn sort_rows(table: &mut Value, key: impl Fn(&Value) -> trierarch_console::jsonpath::SortKey) {
+pub fn sort_rows(table: &mut Value, key: impl Fn(&Value) -> crate::jsonpath::SortKey) {
     if let Some(rows) = table["rows"].as_array_mut() {
         rows.sort_by_cached_key(|row| key(&row["object"]));
     }
@@ -211,6 +298,25 @@ mod tests {
             {"name": "Name", "type": "string", "format": "name", "priority": 0}, {"name": "Restarts", "type": "integer"}, {"name": "IP", "priority": 1}],
             "rows": [{"cells": ["shop-1", 3, "10.0.0.1"], "object": {"metadata": {"name": "shop-1", "namespace": "web", "labels": {"app": "shop", "b": "c"}}}},
                      {"cells": ["x\nsecond line", null, null], "object": {"metadata": {"name": "x", "namespace": "default"}}}]})
+    }
+
+    #[test]
+    fn a_response_prints_like_its_parsed_form() {
+        let mut page = pods();
+        page["kind"] = json!("Table");
+        page["metadata"] = json!({"continue": "next"});
+        let options = TableOptions {
+            show_labels: true,
+            ..TableOptions::default()
+        };
+
+        let mut table = Table::default();
+        assert_eq!(table.add_page(b"{}", true), None);
+        assert_eq!(table.add_page(page.to_string().as_bytes(), true).unwrap(), "next");
+        assert_eq!(
+            TablePrinter::new(options.clone()).print_tables(vec![table], None),
+            TablePrinter::new(options).print(&[&page], None)
+        );
     }
 
     #[test]
