@@ -23,10 +23,19 @@ pub fn with_annotation(object: &Value) -> Value {
     copy
 }
 
+/// Returns the merge patch that stores a configuration in the annotation.
+pub fn patch(configuration: &Value) -> Value {
+    json!({"metadata": {"annotations": {ANNOTATION: json_text::compact(configuration) + "\n"}}})
+}
+
+/// Returns the value of the annotation.
+pub fn text(live: &Value) -> Option<&str> {
+    live["metadata"]["annotations"][ANNOTATION].as_str()
+}
+
 /// Returns the last applied configuration, or `{}` if it is missing or invalid.
 pub fn read(live: &Value) -> Value {
-    live["metadata"]["annotations"][ANNOTATION]
-        .as_str()
+    text(live)
         .and_then(|text| serde_json::from_str(text).ok())
         .unwrap_or_else(|| json!({}))
 }

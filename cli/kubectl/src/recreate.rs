@@ -18,7 +18,6 @@ use crate::deletion::Deletion;
 use crate::errors;
 use crate::mutate::{self, DryRun};
 use crate::select::FetchedObject;
-use crate::waiting::DELETION_TIMEOUT;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -61,7 +60,7 @@ impl Recreation<'_> {
     /// # Errors
     /// Returns the error of the failed request. If the creation fails despite the check, the old object is created
     /// again, or else saved to a file.
-    pub async fn run(&self, session: &Session, deletion: Deletion<'_>) -> anyhow::Result<Value> {
+    pub async fn run(&self, session: &Session, deletion: Deletion<'_>, timeout: Duration) -> anyhow::Result<Value> {
         Box::pin(self.check(session))
             .await
             .inspect_err(|_| self.report_kept())?;
@@ -82,7 +81,7 @@ impl Recreation<'_> {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        tokio::time::timeout(DELETION_TIMEOUT, gone)
+        tokio::time::timeout(timeout, gone)
             .await
             .with_context(|| format!("{} is still being deleted: check its finalizers", self.target.title()))?;
 

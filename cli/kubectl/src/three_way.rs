@@ -8,6 +8,8 @@
 
 use serde_json::{Map, Value, json};
 use trierarch_api::schema::{self, Field, ListType, Schema};
+use trierarch_client::PatchKind;
+use trierarch_session::discovery::Resource;
 
 /// Returns the schema of a built-in kind, or `None` for a kind that only the server knows.
 pub fn schema_of(group: &str, version: &str, kind: &str) -> Option<std::sync::Arc<Schema>> {
@@ -33,6 +35,17 @@ pub fn patch(schema: Option<&Schema>, original: &Value, modified: &Value, curren
         current.as_object().unwrap_or(&empty),
     );
     Value::Object(diff_maps(schema, original, modified, current))
+}
+
+/// Returns the result of [`patch`] for an object of a resource, and the type to send it as.
+pub fn for_resource(resource: &Resource, original: &Value, modified: &Value, current: &Value) -> (PatchKind, Value) {
+    let schema = schema_of(&resource.group, &resource.version, &resource.kind);
+    let kind = if schema.is_some() {
+        PatchKind::Strategic
+    } else {
+        PatchKind::Merge
+    };
+    (kind, patch(schema.as_deref(), original, modified, current))
 }
 
 /// Returns whether a patch replaces a whole list, which other clients may have added to since it was read.
@@ -79,6 +92,7 @@ fn diff_maps(schema: Option<&Schema>, original: &Members, modified: &Members, cu
         };
         let field = schema.and_then(|schema| schema.field(key));
         match (new, live) {
+            (Value::Null, Value::Null) if original.get(key) == Some(new) => {}
             (Value::Null, _) => {
                 out.insert(key.clone(), Value::Null);
             }
@@ -325,6 +339,12 @@ mod tests {
             &live,
             &json!({"spec": {"template": {"spec": {"$setElementOrder/containers": [{"name": "a"}], "containers": [{"name": "a", "image": "i"}]}}}}),
         );
+    }
+
+    #[test]
+    fn an_unchanged_null_is_not_a_deletion() {
+        let object = json!({"spec": {"nullable": null}});
+        assert_eq!(patch(None, &object, &object, &object), json!({}));
     }
 
     #[test]

@@ -1,17 +1,14 @@
 //! `delete`: deletes objects and waits until they no longer exist.
 
-use std::time::Duration;
-
 use anyhow::bail;
 use serde_json::Value;
 use trierarch_api::Reason;
-use trierarch_console::duration;
 use trierarch_console::output::{emit, note};
 use trierarch_session::Session;
 use trierarch_session::bool_flag::BoolFlag as _;
 use trierarch_session::manifest::FileArgs;
 
-use crate::deletion::{Deletion, parse_cascade};
+use crate::deletion::{DeleteArgs, Deletion};
 use crate::errors::{self, with_source};
 use crate::mutate::{self, DryRun, DryRunArgs};
 use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, ObjectSelection, Selector, Targets};
@@ -47,24 +44,11 @@ pub struct Args {
     /// Select objects in all namespaces
     #[arg(short = 'A', long, bool_flag(false))]
     pub all_namespaces: bool,
-    /// Seconds that each object gets to terminate gracefully; a negative value uses the object's own grace period
-    #[arg(long, default_value_t = -1, allow_negative_numbers = true)]
-    pub grace_period: i64,
-    /// Remove the objects immediately, without waiting for the node to confirm that they have terminated
-    #[arg(long, bool_flag(false))]
-    pub force: bool,
+    #[command(flatten)]
+    pub delete: DeleteArgs,
     /// Use a grace period of one second (same as --grace-period=1)
     #[arg(long, bool_flag(false))]
     pub now: bool,
-    /// Deletion policy for dependent objects: background, foreground or orphan
-    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "background", default_value = "background")]
-    pub cascade: String,
-    /// Wait until the objects no longer exist
-    #[arg(long, bool_flag(true))]
-    pub wait: bool,
-    /// Maximum time to wait for each object's deletion, such as 30s or 5m; 0s means one week
-    #[arg(long, default_value = "0s")]
-    pub timeout: String,
     /// Treat a missing object as successfully deleted [default: true with --all or a selector]
     #[arg(long, optional_bool_flag())]
     pub ignore_not_found: Option<bool>,
@@ -82,7 +66,7 @@ pub struct Args {
 }
 
 impl Args {
-    fn validate(&mut self) -> anyhow::Result<&'static str> {
+    fn validate(&mut self) -> anyhow::Result<()> {
         if let Some(output_format) = self
             .output
             .as_deref()
@@ -90,27 +74,27 @@ impl Args {
         {
             bail!("unexpected -o output mode: {output_format}. We only support '-o name'");
         }
-        if self.now && self.grace_period != -1 {
+        if self.now && self.delete.grace_period != -1 {
             bail!("--now and --grace-period cannot be specified together");
         }
         if self.now {
-            self.grace_period = 1;
+            self.delete.grace_period = 1;
         }
-        if self.grace_period > 0 && self.force {
+        if self.delete.grace_period > 0 && self.delete.force {
             bail!("--force and --grace-period greater than 0 cannot be specified together");
         }
-        if self.grace_period == 0 && !self.force {
+        if self.delete.grace_period == 0 && !self.delete.force {
             // Without --force, the API server must still wait for the node to confirm termination.
-            self.grace_period = 1;
-        } else if self.force && self.grace_period < 0 {
-            self.grace_period = 0;
+            self.delete.grace_period = 1;
+        } else if self.delete.force && self.delete.grace_period < 0 {
+            self.delete.grace_period = 0;
         }
-        if self.grace_period == 0 && self.force {
+        if self.delete.grace_period == 0 && self.delete.force {
             note(
                 "Warning: Immediate deletion does not wait for confirmation that the running resource has been terminated. The resource may continue to run on the cluster indefinitely.",
             );
         }
-        parse_cascade(&self.cascade)
+        Ok(())
     }
 }
 
@@ -123,11 +107,9 @@ pub async fn run(session: &Session, mut args: Args) -> anyhow::Result<()> {
     if let Some(path) = &args.raw {
         return crate::raw::send(session, http::Method::DELETE, path, &args.files, dry_run).await;
     }
-    let policy = args.validate()?;
-    let timeout = match duration::parse(&args.timeout)? {
-        Duration::ZERO => DELETION_TIMEOUT,
-        limit => limit,
-    };
+    args.validate()?;
+    let deletion = args.delete.deletion(dry_run)?;
+    let timeout = args.delete.timeout()?;
     let filter = ListFilter {
         labels: args.selector.as_deref().and_then(Selector::labels),
         fields: args.field_selector.as_deref().and_then(Selector::fields),
@@ -140,31 +122,26 @@ pub async fn run(session: &Session, mut args: Args) -> anyhow::Result<()> {
     if args.interactive {
         errors::aggregate(std::mem::take(&mut failures))?;
     }
-    if args.interactive && !prompt_for_confirmation(&targets)? {
+    if args.interactive && !targets.is_empty() && !prompt_for_confirmation(&targets)? {
         return emit("deletion is cancelled\n");
     }
-    let deletion = Deletion {
-        policy,
-        grace_period_seconds: args.grace_period,
-        dry_run,
-        uid: None,
-    };
+
     let mut warned = false;
     let mut deleted = Vec::new();
     let no_targets = targets.is_empty();
     for target in targets {
-        if session.namespace_given && !target.resource.namespaced && !warned {
+        if session.namespace_given && !args.all_namespaces && !target.resource.namespaced && !warned {
             note("Warning: deleting cluster-scoped resources, not scoped to the provided namespace");
             warned = true;
         }
         if dry_run == DryRun::Client {
-            emit(&deletion_message(&args, dry_run, &target))?;
+            emit(&deletion_message(args.output.as_deref(), deletion, &target))?;
             deleted.push((target, Value::Null));
             continue;
         }
         match session.json(deletion.request(&target)).await {
             Ok(response) => {
-                emit(&deletion_message(&args, dry_run, &target))?;
+                emit(&deletion_message(args.output.as_deref(), deletion, &target))?;
                 deleted.push((target, response));
             }
             Err(error) if ignore_missing && errors::has_reason(&error, Reason::NotFound) => {}
@@ -177,7 +154,7 @@ pub async fn run(session: &Session, mut args: Args) -> anyhow::Result<()> {
     if no_targets {
         return emit("No resources found\n");
     }
-    if args.wait && dry_run == DryRun::No {
+    if args.delete.wait.unwrap_or(true) && dry_run == DryRun::No {
         for (target, delete_response) in &deleted {
             let uid = uid_of(delete_response);
             let wait_result = waiting::until_gone(session, target, uid.as_deref(), timeout).await;
@@ -185,6 +162,8 @@ pub async fn run(session: &Session, mut args: Args) -> anyhow::Result<()> {
                 Err(error)
                     if errors::has_reason(&error, Reason::Forbidden)
                         || errors::has_reason(&error, Reason::MethodNotAllowed) => {}
+                // The object's CustomResourceDefinition was deleted too.
+                Err(error) if errors::has_reason(&error, Reason::NotFound) => {}
                 outcome => outcome?,
             }
         }
@@ -197,12 +176,13 @@ async fn find_targets(
     args: &Args,
     filter: &ListFilter,
 ) -> anyhow::Result<(Vec<FetchedObject>, Vec<anyhow::Error>)> {
-    let wanted = Targets::new(&args.what, &args.files, filter)
+    let (wanted, mut failures) = Targets::new(&args.what, &args.files, filter)
         .by_file_labels()
-        .resolve(session)
+        .resolve_each(session)
         .await?;
     // An object specified by name does not have to be fetched before it is deleted.
-    let (mut found, mut lists) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut lists = Vec::new();
     for selection in wanted {
         match selection {
             ObjectSelection::One {
@@ -222,8 +202,9 @@ async fn find_targets(
             list @ ObjectSelection::All { .. } => lists.push(list),
         }
     }
-    let (listed, failures) = select::fetch(session, lists, filter).await;
+    let (listed, list_failures) = select::fetch(session, lists, filter).await;
     found.extend(listed);
+    failures.extend(list_failures);
     Ok((found, failures))
 }
 
@@ -238,11 +219,16 @@ fn prompt_for_confirmation(targets: &[FetchedObject]) -> anyhow::Result<bool> {
     Ok(input.trim().eq_ignore_ascii_case("y"))
 }
 
-fn deletion_message(args: &Args, dry_run: DryRun, target: &FetchedObject) -> String {
-    if args.output.as_deref() == Some("name") {
+/// Returns the line that reports a deletion, for the value of `-o`.
+pub fn deletion_message(output: Option<&str>, deletion: Deletion<'_>, target: &FetchedObject) -> String {
+    if output == Some("name") {
         return format!("{}\n", target.title());
     }
-    let forced = if args.grace_period == 0 { "force " } else { "" };
+    let forced = if deletion.grace_period_seconds == 0 {
+        "force "
+    } else {
+        ""
+    };
     let namespace_suffix = target
         .namespace
         .as_ref()
@@ -252,7 +238,7 @@ fn deletion_message(args: &Args, dry_run: DryRun, target: &FetchedObject) -> Str
         "{} {:?} {forced}deleted{namespace_suffix}{}\n",
         target.resource.kind_name(),
         target.name,
-        mutate::suffix(dry_run)
+        mutate::suffix(deletion.dry_run)
     )
 }
 

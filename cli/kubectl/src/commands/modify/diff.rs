@@ -1,24 +1,34 @@
 //! `diff`: shows the changes that `apply` would make.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::Command;
 
 use anyhow::Context as _;
-use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use serde_json::Value;
 use trierarch_api::Reason;
-use trierarch_client::{PatchKind, Request};
 use trierarch_console::exit::Exit;
+use trierarch_console::output::note;
 use trierarch_session::Session;
 use trierarch_session::bool_flag::BoolFlag as _;
 use trierarch_session::manifest::FileArgs;
 
+use super::apply::prune::{Kept, PruneArgs, collections};
+use super::apply::server_side::{ModeArgs, ServerSide};
+use super::apply::warn_if_deleting;
 use crate::errors::{self, with_source};
 use crate::mutate::{self, DryRun};
 use crate::print::printer::without_managed_fields;
 use crate::print::yaml;
-use crate::select::FetchedObject;
+use crate::select::{self, FetchedObject, Selector};
 use crate::{last_applied, three_way};
+
+/// The number of attempts to preview an object that other clients are changing.
+const ATTEMPTS: u32 = 4;
+/// The directories for the objects before and after the change.
+const SIDES: [&str; 2] = ["LIVE", "MERGED"];
 
 /// Arguments of `diff`.
 #[derive(clap::Args, Debug)]
@@ -26,18 +36,23 @@ use crate::{last_applied, three_way};
 Examples:
   kubectl diff -f app.yaml              exits with code 1 if there are differences
   KUBECTL_EXTERNAL_DIFF='diff -u --color' kubectl diff -f app/ -R")]
+#[command(mut_arg("prune", |flag| flag.help("Include the objects that apply --prune would delete")))]
 pub struct Args {
     #[command(flatten)]
     pub files: FileArgs,
-    /// Compare with the result of a server-side apply
+    #[command(flatten)]
+    pub mode: ModeArgs,
+    #[command(flatten)]
+    pub pruning: PruneArgs,
+    /// Label selector: compare only the objects that match it
+    #[arg(short = 'l', long)]
+    pub selector: Option<String>,
+    /// Number of objects to request at the same time
+    #[arg(long, default_value_t = 1)]
+    pub concurrency: usize,
+    /// Show the values of Secrets instead of asterisks
     #[arg(long, bool_flag(false))]
-    pub server_side: bool,
-    /// With --server-side, take ownership of conflicting fields from other field managers
-    #[arg(long, bool_flag(false))]
-    pub force_conflicts: bool,
-    /// Name of the field manager [default: kubectl-client-side-apply, or kubectl with --server-side]
-    #[arg(long)]
-    pub field_manager: Option<String>,
+    pub show_secrets: bool,
     /// Include managedFields in the diff
     #[arg(long, bool_flag(false))]
     pub show_managed_fields: bool,
@@ -58,102 +73,146 @@ async fn run_diff(session: &Session, args: &Args) -> anyhow::Result<bool> {
     if args.files.is_empty() {
         anyhow::bail!("must specify one of -f and -k");
     }
-    anyhow::ensure!(
-        args.server_side || !args.force_conflicts,
-        "--force-conflicts only works with --server-side"
-    );
+    args.mode.check()?;
+
     // The directory has a random name, so another user cannot create it first. It is meant for the current user only.
     let root = tempfile::Builder::new()
         .prefix("kubectl-diff-")
+        .permissions(Permissions::from_mode(0o700))
         .tempdir()
         .context("cannot create a temporary directory")?;
-    let (live, merged) = (root.path().join("LIVE"), root.path().join("MERGED"));
-    for folder in [&live, &merged] {
-        std::fs::create_dir(folder).with_context(|| format!("cannot create {}", folder.display()))?;
+    for side in SIDES {
+        let folder = root.path().join(side);
+        std::fs::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     }
-    let outcome = write_live_and_merged(session, args, &live, &merged)
+
+    let outcome = Box::pin(write_all(session, args, root.path()))
         .await
         .and_then(|()| compare(root.path()));
     root.close().context("cannot remove a temporary directory")?;
     outcome
 }
 
-async fn write_live_and_merged(session: &Session, args: &Args, live: &Path, merged: &Path) -> anyhow::Result<()> {
-    for target in crate::select::manifests(session, &args.files).await? {
-        let mut before = match session.get(&target.path()).await {
-            Err(error) if errors::has_reason(&error, Reason::NotFound) => None,
-            outcome => Some(outcome?),
-        };
-        let mut after = dry_run_apply(session, args, &target, &target.object, before.as_ref())
-            .await
-            .map_err(|error| with_source(error, "applying", target.source.as_deref()))?;
-        mask_secret(before.as_mut(), &mut after);
-        let version = target.resource.api_version().replace('/', ".");
-        let name = format!(
-            "{version}.{}.{}.{}",
-            target.resource.kind,
-            target.namespace.as_deref().unwrap_or_default(),
-            target.name
-        );
-        for (folder, object) in [(live, before), (merged, Some(after))] {
-            if let Some(object) = object {
-                let object = if args.show_managed_fields {
-                    object
-                } else {
-                    without_managed_fields(&object)
-                };
-                std::fs::write(folder.join(&name), yaml::text(&object))?;
+async fn write_all(session: &Session, args: &Args, root: &Path) -> anyhow::Result<()> {
+    let labels = args.selector.as_deref().and_then(Selector::labels);
+    let (loaded, failures) = select::load_each(&args.files, labels.as_ref())?;
+    errors::aggregate(failures)?;
+    let discovery = session.discovery().await?;
+    let prunable = args.pruning.resources(&discovery)?;
+
+    let mut previews = Vec::new();
+    for manifest in loaded {
+        previews.push(preview(
+            session,
+            &args.mode,
+            FetchedObject::from_manifest(&discovery, session, manifest)?,
+        ));
+    }
+
+    let mut previews = stream::iter(previews).buffered(args.concurrency.max(1));
+    let mut kept = Kept::default();
+    while let Some(outcome) = previews.next().await {
+        let (target, before, after) = outcome?;
+        warn_if_deleting(&before);
+        kept.add(&target, &before);
+        write(args, root, &target, before, after)?;
+    }
+
+    for collection in collections(&prunable, &kept.pruned_namespaces(session)) {
+        match kept.applied_others(session, collection, labels.as_ref()).await {
+            Ok(obsolete) => {
+                for target in obsolete {
+                    write(args, root, &target, target.object.clone(), Value::Null)?;
+                }
+            }
+            Err(error) => {
+                note(format!("Warning: pruning would fail: {}", errors::message(&error)));
+                break;
             }
         }
     }
     Ok(())
 }
 
+/// Writes both states of an object. A state in which the object does not exist is null, and gets an empty file.
+fn write(args: &Args, root: &Path, target: &FetchedObject, mut before: Value, mut after: Value) -> anyhow::Result<()> {
+    if !args.show_secrets {
+        mask_secret(&mut before, &mut after);
+    }
+
+    let namespace = target.namespace.as_deref().unwrap_or_default();
+    let resource = &target.resource;
+    let name = format!(
+        "{}.{}.{namespace}.{}",
+        resource.api_version(),
+        resource.kind,
+        target.name
+    )
+    .replace('/', ".");
+    for (side, object) in SIDES.into_iter().zip([before, after]) {
+        let text = match object {
+            Value::Null => String::new(),
+            _ if args.show_managed_fields => yaml::text(&object),
+            _ => yaml::text(&without_managed_fields(&object)),
+        };
+        std::fs::write(root.join(side).join(&name), text)?;
+    }
+    Ok(())
+}
+
+/// Returns the target with its live state, which is null for a new object, and with its state after `apply`.
+async fn preview(
+    session: &Session,
+    mode: &ModeArgs,
+    target: FetchedObject,
+) -> anyhow::Result<(FetchedObject, Value, Value)> {
+    let mut attempt = 1;
+    loop {
+        let before = match Box::pin(session.get(&target.path())).await {
+            Err(error) if errors::has_reason(&error, Reason::NotFound) => Value::Null,
+            outcome => outcome?,
+        };
+        let after = Box::pin(dry_run_apply(session, mode, &target, &before))
+            .await
+            .map_err(|error| with_source(error, "applying", target.source.as_deref()))?;
+
+        // Another client's change between the two requests would show as a difference.
+        let is_current = before["metadata"]["resourceVersion"] == after["metadata"]["resourceVersion"];
+        if before.is_null() || is_current || attempt == ATTEMPTS {
+            return Ok((target, before, after));
+        }
+        attempt += 1;
+    }
+}
+
 /// Returns the object as it would be after `apply`, using a server-side dry run.
 async fn dry_run_apply(
     session: &Session,
-    args: &Args,
+    mode: &ModeArgs,
     target: &FetchedObject,
-    manifest: &Value,
-    live: Option<&Value>,
+    live: &Value,
 ) -> anyhow::Result<Value> {
-    if args.server_side {
-        let manager = args.field_manager.as_deref().unwrap_or("kubectl");
-        let query = format!(
-            "{}&force={}",
-            mutate::query(DryRun::Server, manager, "Strict"),
-            args.force_conflicts
-        );
-        let request = Request {
-            method: http::Method::PATCH,
-            content_type: Some(PatchKind::Apply.content_type().to_owned()),
-            body: Some(Bytes::from(manifest.to_string())),
-            ..Request::get(format!("{}{query}", target.path()))
+    if mode.server_side {
+        let method = ServerSide {
+            dry_run: DryRun::Server,
+            manager: mode.manager(),
+            validation: "Warn",
+            force: mode.force_conflicts,
+            suffix: String::new(),
         };
-        return session.json(request).await;
+        return method.send(session, target).await;
     }
-    let manager = args.field_manager.as_deref().unwrap_or("kubectl-client-side-apply");
-    let query = mutate::query(DryRun::Server, manager, "Strict");
-    let modified = last_applied::with_annotation(manifest);
-    let Some(live) = live else {
-        return mutate::create(session, &target.collection_path(), &query, manifest).await;
-    };
-    let schema = three_way::schema_of(&target.resource.group, &target.resource.version, &target.resource.kind);
+
+    let query = mutate::query(DryRun::Server, mode.manager(), "Warn");
+    if live.is_null() {
+        return mutate::create(session, &target.collection_path(), &query, &target.object).await;
+    }
+
     // If the object was never applied, do not show the last-applied annotation as a difference.
-    let annotated = live["metadata"]["annotations"][last_applied::ANNOTATION].is_string();
-    let patch = three_way::patch(
-        schema.as_deref(),
-        &last_applied::read(live),
-        if annotated { &modified } else { manifest },
-        live,
-    );
-    let stripped_patch = without_annotation(patch);
-    let kind = if schema.is_some() {
-        PatchKind::Strategic
-    } else {
-        PatchKind::Merge
-    };
-    mutate::patch(session, &target.path(), &query, kind, &stripped_patch).await
+    let annotated = last_applied::text(live).map(|_| last_applied::with_annotation(&target.object));
+    let modified = annotated.as_ref().unwrap_or(&target.object);
+    let (kind, patch) = three_way::for_resource(&target.resource, &last_applied::read(live), modified, live);
+    mutate::patch(session, &target.path(), &query, kind, &without_annotation(patch)).await
 }
 
 /// Removes the last-applied annotation from a patch, because it is not a change that the user made.
@@ -179,8 +238,7 @@ fn compare(root: &Path) -> anyhow::Result<bool> {
         command.args(["-u", "-N"]);
     }
     let status = command
-        .arg(root.join("LIVE"))
-        .arg(root.join("MERGED"))
+        .args(SIDES.map(|side| root.join(side)))
         .status()
         .with_context(|| format!("failed to run {program:?}"))?;
     match status.code() {
@@ -192,18 +250,21 @@ fn compare(root: &Path) -> anyhow::Result<bool> {
 
 /// Hides the values of a Secret. As in kubectl, a value that changes is marked on both sides, so that it shows in the
 /// diff.
-fn mask_secret(mut before: Option<&mut Value>, after: &mut Value) {
-    if after["kind"] != "Secret" {
+fn mask_secret(before: &mut Value, after: &mut Value) {
+    if before["kind"] != "Secret" && after["kind"] != "Secret" {
         return;
     }
-    let old = before.as_ref().map_or(Value::Null, |before| before["data"].clone());
+
+    let old = before["data"].clone();
     let new = after["data"].clone();
-    for (object, other, changed) in [
-        (before.take(), &new, "*** (before)"),
-        (Some(after), &old, "*** (after)"),
-    ] {
+    for (object, other, changed) in [(before, &new, "*** (before)"), (after, &old, "*** (after)")] {
+        // The annotation repeats the values.
+        if last_applied::text(object).is_some() {
+            object["metadata"]["annotations"][last_applied::ANNOTATION] = Value::from("***");
+        }
         for (key, value) in object
-            .and_then(|object| object.get_mut("data")?.as_object_mut())
+            .get_mut("data")
+            .and_then(Value::as_object_mut)
             .into_iter()
             .flatten()
         {
@@ -227,15 +288,22 @@ mod tests {
             json!({"metadata": {"annotations": {"a": "b"}}})
         );
         let mut empty = json!({"kind": "Secret"});
-        mask_secret(None, &mut empty);
+        mask_secret(&mut Value::Null, &mut empty);
         assert_eq!(empty, json!({"kind": "Secret"}));
+    }
+
+    #[test]
+    fn a_pruned_secret_shows_no_value() {
+        let mut secret = last_applied::with_annotation(&json!({"kind": "Secret", "data": {"key": "YQ=="}}));
+        mask_secret(&mut secret, &mut Value::Null);
+        assert!(!secret.to_string().contains("YQ=="));
     }
 
     #[test]
     fn a_changed_secret_value_of_the_same_length_differs_when_masked() {
         let mut before = json!({"kind": "Secret", "data": {"same": "YQ==", "changed": "Yg==", "removed": "Yw=="}});
         let mut after = json!({"kind": "Secret", "data": {"same": "YQ==", "changed": "ZA==", "added": "ZQ=="}});
-        mask_secret(Some(&mut before), &mut after);
+        mask_secret(&mut before, &mut after);
         assert_eq!(
             before["data"],
             json!({"same": "***", "changed": "*** (before)", "removed": "***"})

@@ -10,10 +10,10 @@ use trierarch_session::Session;
 use trierarch_session::bool_flag::BoolFlag as _;
 use trierarch_session::manifest::FileArgs;
 
-use crate::errors;
-use crate::mutate::{self, DryRun, DryRunArgs, Report};
+use crate::mutate::{self, DryRun, DryRunArgs, LocalArgs, ManagerArgs, RecordArgs, Report};
 use crate::print::OutputArgs;
-use crate::select::{DEFAULT_PAGE_SIZE, ListFilter, Selector, Targets};
+use crate::select::{DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, Selector, Targets};
+use crate::{errors, three_way};
 
 /// Arguments of `label` and `annotate`.
 #[derive(clap::Args, Debug)]
@@ -55,12 +55,18 @@ pub struct Args {
     /// Update the object only if it still has this resource version
     #[arg(long)]
     pub resource_version: Option<String>,
-    /// Apply the change to local files without contacting the server (not supported)
-    #[arg(long, bool_flag(false))]
-    pub local: bool,
-    /// Name of the field manager [default: kubectl-label or kubectl-annotate]
-    #[arg(long)]
-    pub field_manager: Option<String>,
+    #[command(flatten)]
+    pub manager: ManagerArgs,
+    #[command(flatten)]
+    pub local: LocalArgs,
+    #[command(flatten)]
+    pub record: RecordArgs,
+}
+
+impl Args {
+    fn version(&self) -> Option<&str> {
+        self.resource_version.as_deref().filter(|version| !version.is_empty())
+    }
 }
 
 /// The metadata map that the command modifies.
@@ -87,10 +93,10 @@ impl MetadataMap {
         }
     }
 
-    const fn past_tense(self) -> &'static str {
+    const fn manager(self) -> &'static str {
         match self {
-            Self::Labels => "labeled",
-            Self::Annotations => "annotated",
+            Self::Labels => "kubectl-label",
+            Self::Annotations => "kubectl-annotate",
         }
     }
 }
@@ -118,20 +124,23 @@ fn split_arguments(words: &[String], map: MetadataMap) -> anyhow::Result<(Vec<St
                 changes.set.insert(key.to_owned(), value.to_owned());
             }
             None if word.ends_with('-') && word.len() > 1 => changes.remove.push(word[..word.len() - 1].to_owned()),
-            _ if map == MetadataMap::Labels => bail!("unknown label spec: {word}"),
-            _ => bail!("unknown annotation spec: {word}"),
+            _ => bail!("all resources must be specified before {} changes: {word}", map.noun()),
         }
     }
-    if let Some(conflicting_key) = changes.remove.iter().find(|key| changes.set.contains_key(*key)) {
-        bail!(
-            "can not both modify and remove a{} {} in the same command",
-            if map == MetadataMap::Labels { "" } else { "n" },
-            if map == MetadataMap::Labels {
-                "label".to_owned()
-            } else {
-                format!("annotation: {conflicting_key}")
-            }
-        );
+
+    let conflicts: Vec<&str> = changes
+        .remove
+        .iter()
+        .map(String::as_str)
+        .filter(|key| changes.set.contains_key(*key))
+        .collect();
+    match map {
+        _ if conflicts.is_empty() => {}
+        MetadataMap::Labels => bail!("can not both modify and remove a label in the same command"),
+        MetadataMap::Annotations => bail!(
+            "can not both modify and remove the following annotation(s) in the same command: {}",
+            conflicts.join(", ")
+        ),
     }
     Ok((words[..first].to_vec(), changes))
 }
@@ -153,9 +162,11 @@ pub async fn run(session: &Session, args: Args, map: MetadataMap) -> anyhow::Res
     if args.list && args.output.output.as_ref().is_some_and(|format| !format.is_empty()) {
         bail!("--list and --output may not be specified together");
     }
-    if args.local {
-        bail!("--local is not supported: use the upstream kubectl");
+    args.local.check(dry_run)?;
+    if args.local.local && !resource_args.is_empty() {
+        bail!("can only use local files by -f pod.yaml or --filename=pod.json when --local=true is set");
     }
+
     let filter = ListFilter {
         labels: args.selector.as_deref().and_then(Selector::labels),
         fields: args.field_selector.as_deref().and_then(Selector::fields),
@@ -163,59 +174,93 @@ pub async fn run(session: &Session, args: Args, map: MetadataMap) -> anyhow::Res
         all: args.all,
         chunk: DEFAULT_PAGE_SIZE,
     };
-    let (found, mut failures) = Targets::new(&resource_args, &args.files, &filter).find(session).await?;
-    let version = args.resource_version.as_ref().filter(|version| !version.is_empty());
-    if version.is_some() && (filter.replaces_names() || found.len() + failures.len() > 1) {
+    let (found, mut failures) = Targets::new(&resource_args, &args.files, &filter)
+        .local(args.local.local)
+        .find(session)
+        .await?;
+    let has_several = filter.replaces_names() || found.len() + failures.len() > 1;
+    if args.version().is_some() && has_several {
         bail!("--resource-version may only be used with a single resource");
     }
-    let manager = args.field_manager.clone().unwrap_or_else(|| {
-        if map == MetadataMap::Labels {
-            "kubectl-label".to_owned()
-        } else {
-            "kubectl-annotate".to_owned()
-        }
-    });
+
+    let mode = if args.list || args.local.local {
+        DryRun::Client
+    } else {
+        dry_run
+    };
     for target in found {
-        let outcome = async {
-            let present = target.object["metadata"][map.field()]
-                .as_object()
-                .cloned()
-                .unwrap_or_default();
-            if !args.overwrite {
-                reject_overwrites(&present, &changes, map)?;
-            }
-            for key in changes.remove.iter().filter(|key| !present.contains_key(*key)) {
-                if map == MetadataMap::Labels {
-                    emit(&format!("label {key:?} not found.\n"))?;
-                }
-            }
-            let (patch, operation) = build_patch(&present, &changes, map);
-            let mut object = target.object.clone();
-            if let Some(mut patch) = patch {
-                if let Some(version) = version {
-                    patch["metadata"]["resourceVersion"] = json!(version);
-                }
-                if dry_run == DryRun::Client || args.list {
-                    trierarch_api::merge::json::merge(&mut object, &patch);
-                } else {
-                    let query = mutate::query(dry_run, &manager, "");
-                    object = mutate::patch(session, &target.path(), &query, PatchKind::Merge, &patch).await?;
-                }
-            }
-            anyhow::Ok((object, operation))
-        }
-        .await;
-        match outcome {
-            Ok((object, _)) if args.list => {
-                for (key, value) in object["metadata"][map.field()].as_object().into_iter().flatten() {
-                    emit(&format!("{key}={}\n", value.as_str().unwrap_or_default()))?;
-                }
-            }
+        match Box::pin(update(session, &args, map, &changes, mode, &target)).await {
+            Ok((object, _)) if args.list => list(&target, &object, map, has_several)?,
             Ok((object, operation)) => report.show(&object, &operation)?,
             Err(error) => failures.push(error),
         }
     }
     errors::aggregate(failures)
+}
+
+/// Changes one object, and returns the result and the operation to report.
+async fn update(
+    session: &Session,
+    args: &Args,
+    map: MetadataMap,
+    changes: &Changes,
+    dry_run: DryRun,
+    target: &FetchedObject,
+) -> anyhow::Result<(Value, String)> {
+    let present = target.object["metadata"][map.field()]
+        .as_object()
+        .cloned()
+        .unwrap_or_default();
+    if !args.overwrite {
+        reject_overwrites(&present, changes, map)?;
+    }
+
+    let (change, operation) = build_patch(&present, changes, map);
+    let mut object = target.object.clone();
+    if let Some(change) = &change {
+        if dry_run != DryRun::Client {
+            args.record.stamp(&mut object);
+        }
+        trierarch_api::merge::json::merge(&mut object, change);
+    }
+    if dry_run == DryRun::Client {
+        return Ok((object, operation));
+    }
+
+    if map == MetadataMap::Labels {
+        for key in changes.remove.iter().filter(|key| !present.contains_key(*key)) {
+            emit(&format!("label {key:?} not found.\n"))?;
+        }
+    }
+    if change.is_some() {
+        let mut patch = three_way::patch(None, &target.object, &object, &target.object);
+        if let Some(version) = args.version() {
+            patch["metadata"]["resourceVersion"] = json!(version);
+        }
+        let query = mutate::query(dry_run, args.manager.or(map.manager()), "");
+        object = mutate::patch(session, &target.path(), &query, PatchKind::Merge, &patch).await?;
+    }
+    Ok((object, operation))
+}
+
+/// Implements `--list`.
+fn list(target: &FetchedObject, object: &Value, map: MetadataMap, has_heading: bool) -> anyhow::Result<()> {
+    if has_heading {
+        let resource = &target.resource;
+        emit(&format!(
+            "Listing {} for {}.{}/{}:\n",
+            map.field(),
+            resource.kind,
+            resource.group,
+            target.name
+        ))?;
+    }
+
+    let indent = if has_heading { " " } else { "" };
+    for (key, value) in object["metadata"][map.field()].as_object().into_iter().flatten() {
+        emit(&format!("{indent}{key}={}\n", value.as_str().unwrap_or_default()))?;
+    }
+    Ok(())
 }
 
 fn reject_overwrites(
@@ -225,6 +270,9 @@ fn reject_overwrites(
 ) -> anyhow::Result<()> {
     let mut conflicts = Vec::new();
     for (key, value) in &changes.set {
+        if map == MetadataMap::Annotations && key == mutate::CHANGE_CAUSE_ANNOTATION {
+            continue;
+        }
         if let Some(old) = present.get(key).filter(|old| *old != value) {
             conflicts.push(match map {
                 MetadataMap::Labels => format!(
@@ -266,8 +314,9 @@ fn build_patch(
     }
     let removes = members.values().any(Value::is_null);
     let operation = match (map, sets, removes) {
-        (MetadataMap::Annotations, ..) => map.past_tense(),
-        (MetadataMap::Labels, true, _) => "labeled",
+        (MetadataMap::Annotations, ..) => "annotated",
+        (MetadataMap::Labels, true, true) => "modified",
+        (MetadataMap::Labels, true, false) => "labeled",
         (MetadataMap::Labels, false, true) => "unlabeled",
         (MetadataMap::Labels, false, false) => "not labeled",
     };

@@ -3,6 +3,8 @@
 pub mod apply;
 pub mod delete;
 pub mod diff;
+pub mod edit;
+mod editor;
 pub mod label;
 pub mod patch;
 pub mod replace;

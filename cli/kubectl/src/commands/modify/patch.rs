@@ -2,12 +2,13 @@
 
 use anyhow::{Context as _, bail};
 use serde_json::Value;
+use trierarch_api::Reason;
 use trierarch_client::PatchKind;
 use trierarch_session::Session;
-use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::discovery::Resource;
 use trierarch_session::manifest::{self, FileArgs};
 
-use crate::mutate::{self, DryRun, DryRunArgs, Report};
+use crate::mutate::{self, DryRun, DryRunArgs, LocalArgs, ManagerArgs, RecordArgs, Report};
 use crate::print::OutputArgs;
 use crate::select::{ListFilter, Targets};
 use crate::{errors, three_way};
@@ -42,12 +43,12 @@ pub struct Args {
     /// Subresource to patch, such as status or scale
     #[arg(long)]
     pub subresource: Option<String>,
-    /// Name of the field manager that owns the changed fields
-    #[arg(long, default_value = "kubectl-patch")]
-    pub field_manager: String,
-    /// Apply the patch to local files without contacting the server (not supported)
-    #[arg(long, bool_flag(false))]
-    pub local: bool,
+    #[command(flatten)]
+    pub manager: ManagerArgs,
+    #[command(flatten)]
+    pub local: LocalArgs,
+    #[command(flatten)]
+    pub record: RecordArgs,
 }
 
 /// Runs `kubectl patch`.
@@ -58,14 +59,16 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     let dry_run = args.dry_run.parse()?;
     let report = Report::new(&args.output, dry_run)?;
     let kind = match args.kind.to_lowercase().as_str() {
-        "strategic" => PatchKind::Strategic,
+        "" | "strategic" => PatchKind::Strategic,
         "merge" => PatchKind::Merge,
         "json" => PatchKind::Json,
         other => bail!("--type must be one of [json merge strategic], not {other:?}"),
     };
-    if args.local {
-        bail!("--local is not supported: use the upstream kubectl");
+    if args.local.local && !args.what.is_empty() {
+        bail!("cannot specify --local and server resources");
     }
+    args.local.check(dry_run)?;
+
     let text = match (&args.patch, &args.patch_file) {
         (Some(_), Some(_)) => bail!("cannot specify --patch and --patch-file together"),
         (Some(text), None) => text.clone(),
@@ -83,13 +86,19 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     };
     let suffix = trierarch_session::path_segment::subresource_suffix(args.subresource.as_deref())?;
     let (found, mut failures) = Targets::new(&args.what, &args.files, &ListFilter::default())
+        .local(args.local.local)
         .find(session)
         .await?;
     if found.is_empty() && failures.is_empty() {
         bail!("no objects passed to patch");
     }
+
+    let query = mutate::query(dry_run, args.manager.or("kubectl-patch"), "");
     for mut target in found {
-        let outcome = async {
+        let outcome = Box::pin(async {
+            if args.local.local {
+                return patch_locally(&target.resource, &target.object, kind, &patch);
+            }
             let path = target.path() + &suffix;
             if dry_run == DryRun::Client {
                 if !suffix.is_empty() {
@@ -97,15 +106,15 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
                 }
                 return patch_locally(&target.resource, &target.object, kind, &patch);
             }
-            mutate::patch(
-                session,
-                &path,
-                &mutate::query(dry_run, &args.field_manager, ""),
-                kind,
-                &patch,
-            )
-            .await
-        }
+
+            match mutate::patch(session, &path, &query, kind, &patch).await {
+                Err(error) if errors::has_reason(&error, Reason::UnsupportedMediaType) => {
+                    let subject = group_version_kind(&target.resource);
+                    bail!("{} is not supported by {subject}: {error}", kind.content_type())
+                }
+                stored => args.record.record(session, &path, &query, stored?).await,
+            }
+        })
         .await;
         match outcome {
             Ok(object) => {
@@ -119,9 +128,13 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     errors::aggregate(failures)
 }
 
+fn group_version_kind(resource: &Resource) -> String {
+    format!("{}/{}, Kind={}", resource.group, resource.version, resource.kind)
+}
+
 fn without_version(object: &Value) -> Value {
     let mut object = object.clone();
-    if let Some(metadata) = object["metadata"].as_object_mut() {
+    if let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("resourceVersion");
         metadata.remove("managedFields");
     }
@@ -129,12 +142,7 @@ fn without_version(object: &Value) -> Value {
 }
 
 /// Returns the object as it would be after the patch.
-pub(super) fn patch_locally(
-    resource: &trierarch_session::discovery::Resource,
-    object: &Value,
-    kind: PatchKind,
-    patch: &Value,
-) -> anyhow::Result<Value> {
+pub fn patch_locally(resource: &Resource, object: &Value, kind: PatchKind, patch: &Value) -> anyhow::Result<Value> {
     let to_error = |error: trierarch_api::ApiError| anyhow::anyhow!("{}", error.message);
     match kind {
         PatchKind::Json => trierarch_api::merge::json::patch(object, patch.to_string().as_bytes()).map_err(to_error),
@@ -142,8 +150,8 @@ pub(super) fn patch_locally(
             let schema = three_way::schema_of(&resource.group, &resource.version, &resource.kind);
             let Some(schema) = schema else {
                 bail!(
-                    "strategic merge patch is not supported for {}",
-                    resource.group_resource()
+                    "strategic merge patch is not supported for {} locally, try --type merge",
+                    group_version_kind(resource)
                 )
             };
             trierarch_api::merge::strategic::apply(&schema, object, patch).map_err(to_error)
