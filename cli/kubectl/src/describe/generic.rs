@@ -1,9 +1,9 @@
-//! Descriptions of everything except workloads, nodes and networking resources, and the fallback for unknown kinds.
+//! Descriptions of configuration and access control objects, and the fallback for kinds without their own layout.
 
-use base64::Engine as _;
 use serde_json::Value;
 
-use super::parts::{self, display_text, text, time};
+use super::parts::{self, decoded, display_text, text};
+use crate::print::table::labels_text;
 
 fn metadata_section(object: &Value) -> String {
     let mut out = parts::name_and_namespace(object);
@@ -25,12 +25,6 @@ pub fn config_map(object: &Value) -> String {
     }
     out.push('\n');
     out
-}
-
-fn decoded(value: &Value) -> Vec<u8> {
-    base64::engine::general_purpose::STANDARD
-        .decode(text(value))
-        .unwrap_or_default()
 }
 
 /// Describes a Secret. It shows the sizes of the values instead of their content, except for a service account token.
@@ -70,94 +64,6 @@ pub fn service_account(object: &Value) -> String {
                 "                   "
             }
         ));
-    }
-    out
-}
-
-/// Describes a Namespace with its quotas and limit ranges, which are `None` if they could not be read.
-pub fn namespace(object: &Value, quotas: Option<&Value>, limits: Option<&Value>) -> String {
-    let mut out = metadata_section(object);
-    out.push_str(&format!("Status:\t{}\n", text(&object["status"]["phase"])));
-    let conditions = object["status"]["conditions"]
-        .as_array()
-        .map(Vec::as_slice)
-        .unwrap_or_default();
-    if !conditions.is_empty() {
-        out.push_str(
-            "Conditions:\n  Type\tStatus\tLastTransitionTime\tReason\tMessage\n  ----\t------\t------------------\t------\t-------\n",
-        );
-        for condition in conditions {
-            let part = |field: &str| text(&condition[field]).to_owned();
-            out.push_str(&format!(
-                "  {}\t{}\t{}\t{}\t{}\n",
-                part("type"),
-                part("status"),
-                time(&condition["lastTransitionTime"]),
-                part("reason"),
-                part("message")
-            ));
-        }
-    }
-    if let Some(quotas) = quotas {
-        out.push('\n');
-        out.push_str(&resource_quotas(quotas));
-    }
-    if let Some(limits) = limits {
-        out.push('\n');
-        out.push_str(&limit_ranges(limits));
-    }
-    out
-}
-
-fn resource_quotas(list: &Value) -> String {
-    let list = list["items"].as_array().map(Vec::as_slice).unwrap_or_default();
-    if list.is_empty() {
-        return "No resource quota.\n".to_owned();
-    }
-    let mut out = "Resource Quotas\n".to_owned();
-    for quota in list {
-        out.push_str(&format!(
-            "  Name:\t{}\n  Resource\tUsed\tHard\n  --------\t---\t---\n",
-            text(&quota["metadata"]["name"])
-        ));
-        for (name, hard) in quota["status"]["hard"].as_object().into_iter().flatten() {
-            out.push_str(&format!(
-                "  {name}\t{}\t{}\n",
-                display_text(&quota["status"]["used"][name]),
-                display_text(hard)
-            ));
-        }
-    }
-    out
-}
-
-fn limit_ranges(list: &Value) -> String {
-    let list = list["items"].as_array().map(Vec::as_slice).unwrap_or_default();
-    if list.is_empty() {
-        return "No LimitRange resource.\n".to_owned();
-    }
-    let mut out =
-        "Resource Limits\n Type\tResource\tMin\tMax\tDefault Request\tDefault Limit\tMax Limit/Request Ratio\n"
-            .to_owned();
-    out.push_str(" ----\t--------\t---\t---\t---------------\t-------------\t-----------------------\n");
-    for limit in list
-        .iter()
-        .flat_map(|range| range["spec"]["limits"].as_array().into_iter().flatten())
-    {
-        let fields = ["min", "max", "defaultRequest", "default", "maxLimitRequestRatio"];
-        let mut names: Vec<&String> = fields
-            .iter()
-            .flat_map(|field| limit[field].as_object().into_iter().flat_map(|map| map.keys()))
-            .collect();
-        names.sort();
-        names.dedup();
-        for name in names {
-            let cells: Vec<String> = fields
-                .iter()
-                .map(|field| limit[field].get(name).map_or_else(|| "-".to_owned(), display_text))
-                .collect();
-            out.push_str(&format!(" {}\t{name}\t{}\n", text(&limit["type"]), cells.join("\t")));
-        }
     }
     out
 }
@@ -211,7 +117,10 @@ pub fn priority_class(object: &Value) -> String {
         object["globalDefault"] == true
     ));
     out.push_str(&format!("Description:\t{}\n", text(&object["description"])));
-    out.push_str(&parts::annotations("Annotations", &object["metadata"]["annotations"]));
+    out.push_str(&format!(
+        "Annotations:\t{}\n",
+        labels_text(&object["metadata"]["annotations"])
+    ));
     out
 }
 
@@ -245,11 +154,11 @@ fn write_fields(object: &Value, level: usize, path: &str, out: &mut String) {
         }
         match value {
             Value::Object(_) => {
-                out.push_str(&format!("{pad}{}:\n", label(key)));
+                out.push_str(&format!("{pad}{}:\n", title(key)));
                 write_fields(value, level + 1, &path, out);
             }
             Value::Array(list) => {
-                out.push_str(&format!("{pad}{}:\n", label(key)));
+                out.push_str(&format!("{pad}{}:\n", title(key)));
                 for item in list {
                     if item.is_object() {
                         write_fields(item, level + 1, &path, out);
@@ -260,11 +169,35 @@ fn write_fields(object: &Value, level: usize, path: &str, out: &mut String) {
             }
             other => out.push_str(&format!(
                 "{pad}{}:\t{}\n",
-                label(key),
+                title(key),
                 trierarch_console::jsonpath::go_text(other)
             )),
         }
     }
+}
+
+/// Returns a field's label, in which an acronym stays joined to the next word, as in `Pod CIDRs`.
+fn title(field: &str) -> String {
+    let label = label(field);
+    if label == field {
+        return label;
+    }
+
+    let mut out = String::new();
+    let mut rest = field;
+    let mut follows_acronym = false;
+    for word in label.split(' ') {
+        let is_joined = follows_acronym && rest.starts_with(char::is_uppercase);
+        if !out.is_empty() && !is_joined {
+            out.push(' ');
+        }
+        out.push_str(word);
+
+        let (original, after) = rest.split_at_checked(word.len()).unwrap_or_default();
+        follows_acronym = original.len() > 1 && original.chars().all(char::is_uppercase);
+        rest = after;
+    }
+    out
 }
 
 /// Converts a field name to a label, such as `apiVersion` to `API Version`.
@@ -329,7 +262,9 @@ mod tests {
             ("a.b", "a.b"),
         ] {
             assert_eq!(label(field), expected);
+            assert_eq!(title(field), expected);
         }
+        assert_eq!(title("podCIDRs"), "Pod CIDRs");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The description of a node.
 
+use std::collections::BTreeMap;
+
 use jiff::Timestamp;
 use serde_json::Value;
 use trierarch_api::Quantity;
@@ -8,10 +10,18 @@ use trierarch_console::duration;
 
 use super::parts::{self, display_text, text, time};
 
+/// The number of device pools that are listed by name.
+const POOLS_MAX: usize = 10;
 const ROLE_LABEL_PREFIX: &str = "node-role.kubernetes.io/";
 
-/// Describes a node, without its events. `pods` lists the node's non-terminated pods.
-pub fn describe(node: &Value, lease: Option<&Value>, pods: Option<&Value>, now: Timestamp) -> String {
+/// Describes a node, without its events. `pods` lists the node's non-terminated pods, and `slices` its ResourceSlices.
+pub fn describe(
+    node: &Value,
+    lease: Option<&Value>,
+    pods: Option<&Value>,
+    slices: Option<&Value>,
+    now: Timestamp,
+) -> String {
     let (spec, status) = (&node["spec"], &node["status"]);
     let mut out = format!("Name:\t{}\n", text(&node["metadata"]["name"]));
     out.push_str(&roles(node));
@@ -38,7 +48,11 @@ pub fn describe(node: &Value, lease: Option<&Value>, pods: Option<&Value>, now: 
             text(&node["metadata"]["name"])
         )),
     }
-    out.push_str(&conditions(status));
+    out.push_str(&parts::probed_conditions(
+        status,
+        "LastHeartbeatTime",
+        "lastHeartbeatTime",
+    ));
     out.push_str("Addresses:\n");
     for address in status["addresses"].as_array().into_iter().flatten() {
         out.push_str(&format!(
@@ -55,6 +69,7 @@ pub fn describe(node: &Value, lease: Option<&Value>, pods: Option<&Value>, now: 
             }
         }
     }
+    out.extend(slices.map(device_pools));
     out.push_str(&system_info(&status["nodeInfo"]));
     if let Some(range) = spec["podCIDR"].as_str().filter(|range| !range.is_empty()) {
         out.push_str(&format!("PodCIDR:\t{range}\n"));
@@ -93,30 +108,34 @@ fn roles(node: &Value) -> String {
         .filter(|role| !role.is_empty())
         .collect();
     roles.sort_unstable();
+    roles.dedup();
     if roles.is_empty() {
         return "Roles:\t<none>\n".to_owned();
     }
     format!("Roles:\t{}\n", roles.join(","))
 }
 
-fn conditions(status: &Value) -> String {
-    let mut out = String::new();
-    let conditions = status["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
-    if !conditions.is_empty() {
-        out.push_str("Conditions:\n  Type\tStatus\tLastHeartbeatTime\tLastTransitionTime\tReason\tMessage\n");
-        out.push_str("  ----\t------\t-----------------\t------------------\t------\t-------\n");
-        for condition in conditions {
-            let part = |field: &str| text(&condition[field]).to_owned();
-            out.push_str(&format!(
-                "  {} \t{} \t{} \t{} \t{} \t{}\n",
-                part("type"),
-                part("status"),
-                time(&condition["lastHeartbeatTime"]),
-                time(&condition["lastTransitionTime"]),
-                part("reason"),
-                part("message")
-            ));
-        }
+/// Counts the ResourceSlices and devices of each of the node's pools.
+fn device_pools(slices: &Value) -> String {
+    let mut pools = BTreeMap::<_, (usize, usize)>::new();
+    for slice in parts::list(&slices["items"]) {
+        let spec = &slice["spec"];
+        let key = (text(&spec["driver"]), text(&spec["pool"]["name"]));
+        let (slice_count, device_count) = pools.entry(key).or_default();
+        *slice_count += 1;
+        *device_count += parts::list(&spec["devices"]).len();
+    }
+    if pools.is_empty() {
+        return String::new();
+    }
+
+    let mut out = "Node-Local ResourceSlices:\n".to_owned();
+    out.push_str("  Driver\tPool\tSlices\tDevices\n  ------\t----\t------\t-------\n");
+    for ((driver, pool), (slice_count, device_count)) in pools.iter().take(POOLS_MAX) {
+        out.push_str(&format!("  {driver}\t{pool}\t{slice_count}\t{device_count}\n"));
+    }
+    if pools.len() > POOLS_MAX {
+        out.push_str(&format!("  ...and {} more pools\n", pools.len() - POOLS_MAX));
     }
     out
 }

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 
+use base64::Engine as _;
 use jiff::Timestamp;
 use serde_json::Value;
+use trierarch_api::LabelSelector;
 use trierarch_console::{duration, tabs};
 
 use crate::last_applied;
 
 /// The length above which an annotation's value starts on its own line.
-const ANNOTATION_MAX: usize = 140;
+pub(super) const ANNOTATION_MAX: usize = 140;
 
 /// Returns the value if it is a string, and an empty string otherwise.
 pub fn text(value: &Value) -> &str {
@@ -28,6 +30,51 @@ pub fn display_text(value: &Value) -> String {
 /// Returns the value as an integer, or 0 if it is absent.
 pub fn number(value: &Value) -> i64 {
     value.as_i64().unwrap_or(0)
+}
+
+/// Returns the items of an array, or none if it is absent.
+pub(super) fn list(value: &Value) -> &[Value] {
+    value.as_array().map(Vec::as_slice).unwrap_or_default()
+}
+
+/// Joins the strings of an array.
+pub(super) fn join(value: &Value, separator: &str) -> String {
+    list(value).iter().map(text).collect::<Vec<_>>().join(separator)
+}
+
+/// Formats an array of strings as `[a b]`.
+pub(super) fn bracketed(value: &Value) -> String {
+    format!("[{}]", join(value, " "))
+}
+
+/// Cuts a line after `length` characters, and marks the cut.
+pub(super) fn shortened(line: &str, length: usize) -> String {
+    match line.char_indices().nth(length) {
+        Some((at, _)) => format!("{}...", &line[..at]),
+        None => line.to_owned(),
+    }
+}
+
+/// Decodes a base64 field.
+pub(super) fn decoded(value: &Value) -> Vec<u8> {
+    base64::engine::general_purpose::STANDARD
+        .decode(text(value))
+        .unwrap_or_default()
+}
+
+/// Formats a reference as `Kind/name`.
+pub(crate) fn kind_and_name(reference: &Value) -> String {
+    format!("{}/{}", text(&reference["kind"]), text(&reference["name"]))
+}
+
+/// Formats a `LabelSelector` in the syntax of `-l`.
+pub(super) fn selector(value: &Value) -> String {
+    match LabelSelector::from_json(value) {
+        _ if value.is_null() => "<unset>".to_owned(),
+        Ok(selector) if selector.is_everything() => "<none>".to_owned(),
+        Ok(selector) => selector.to_string(),
+        Err(_) => "<error>".to_owned(),
+    }
 }
 
 /// Formats the `Name:` line, and the `Namespace:` line if the object has a namespace.
@@ -78,9 +125,7 @@ pub fn annotations(title: &str, annotations: &Value) -> String {
         if value.len() + key.len() + 2 > ANNOTATION_MAX || value.contains('\n') {
             out.push_str(&format!("{key}:\n"));
             for line in value.split('\n') {
-                let truncated: String = line.chars().take(ANNOTATION_MAX - 2).collect();
-                let ellipsis = if truncated.len() < line.len() { "..." } else { "" };
-                out.push_str(&format!("\t  {truncated}{ellipsis}\n"));
+                out.push_str(&format!("\t  {}\n", shortened(line, ANNOTATION_MAX - 2)));
             }
         } else {
             out.push_str(&format!("{key}: {value}\n"));
@@ -159,6 +204,55 @@ pub fn conditions(object: &Value) -> String {
     out
 }
 
+/// Formats conditions with their transition times and messages.
+pub(super) fn timed_conditions(object: &Value) -> String {
+    let conditions = list(&object["status"]["conditions"]);
+    if conditions.is_empty() {
+        return String::new();
+    }
+
+    let mut out = "Conditions:\n  Type\tStatus\tLastTransitionTime\tReason\tMessage\n".to_owned();
+    out.push_str("  ----\t------\t------------------\t------\t-------\n");
+    for condition in conditions {
+        let part = |field: &str| text(&condition[field]);
+        let since = time(&condition["lastTransitionTime"]);
+        let cells = [
+            part("type"),
+            part("status"),
+            since.as_str(),
+            part("reason"),
+            part("message"),
+        ];
+        out.push_str(&format!("  {}\n", cells.join("\t")));
+    }
+    out
+}
+
+/// Formats conditions that also have the time of their last check, under `title` and from `probe_field`.
+pub(super) fn probed_conditions(status: &Value, title: &str, probe_field: &str) -> String {
+    let mut out = String::new();
+    let conditions = status["conditions"].as_array().map(Vec::as_slice).unwrap_or_default();
+    if !conditions.is_empty() {
+        out.push_str(&format!(
+            "Conditions:\n  Type\tStatus\t{title}\tLastTransitionTime\tReason\tMessage\n"
+        ));
+        out.push_str("  ----\t------\t-----------------\t------------------\t------\t-------\n");
+        for condition in conditions {
+            let part = |field: &str| text(&condition[field]).to_owned();
+            out.push_str(&format!(
+                "  {} \t{} \t{} \t{} \t{} \t{}\n",
+                part("type"),
+                part("status"),
+                time(&condition[probe_field]),
+                time(&condition["lastTransitionTime"]),
+                part("reason"),
+                part("message")
+            ));
+        }
+    }
+    out
+}
+
 /// Formats a timestamp for a description.
 pub fn time(value: &Value) -> String {
     // A missing time is printed as Go's zero time.
@@ -167,45 +261,45 @@ pub fn time(value: &Value) -> String {
         .map_or_else(|| "Mon, 01 Jan 0001 00:00:00 +0000".to_owned(), duration::rfc1123)
 }
 
+/// Returns the field selector term for events whose object has this value in a field.
+pub(crate) fn about(field: &str, value: &str) -> String {
+    let value = value.replace('\\', r"\\").replace(',', r"\,").replace('=', r"\=");
+    format!("involvedObject.{field}={value}")
+}
+
+/// Formats when an event last occurred, and how often if it was repeated.
+pub(crate) fn event_age(event: &Value, now: Timestamp) -> String {
+    let first = if event["eventTime"].is_string() {
+        &event["eventTime"]
+    } else {
+        &event["firstTimestamp"]
+    };
+    let first = duration::age(first, now);
+
+    if event["series"].is_object() {
+        format!(
+            "{} (x{} over {first})",
+            duration::age(&event["series"]["lastObservedTime"], now),
+            number(&event["series"]["count"])
+        )
+    } else if number(&event["count"]) > 1 {
+        format!(
+            "{} (x{} over {first})",
+            duration::age(&event["lastTimestamp"], now),
+            number(&event["count"])
+        )
+    } else {
+        first
+    }
+}
+
 /// Formats the events about an object as a separately aligned table.
 pub fn events(list: &Value, now: Timestamp) -> String {
     let mut events: Vec<&Value> = list["items"].as_array().into_iter().flatten().collect();
-    let latest = |event: &Value| {
-        [
-            &event["series"]["lastObservedTime"],
-            &event["lastTimestamp"],
-            &event["eventTime"],
-            &event["metadata"]["creationTimestamp"],
-        ]
-        .iter()
-        .find_map(|time| time.as_str())
-        .unwrap_or_default()
-        .to_owned()
-    };
-    events.sort_by_key(|event| latest(event));
+    events.sort_by_key(|&event| text(&event["lastTimestamp"]));
     let mut out = "Events:\n  Type\tReason\tAge\tFrom\tMessage\n  ----\t------\t----\t----\t-------\n".to_owned();
     for event in events {
-        let first = if event["eventTime"].is_string() {
-            &event["eventTime"]
-        } else {
-            &event["firstTimestamp"]
-        };
-        let first = duration::age(first, now);
-        let interval = if event["series"].is_object() {
-            format!(
-                "{} (x{} over {first})",
-                duration::age(&event["series"]["lastObservedTime"], now),
-                number(&event["series"]["count"])
-            )
-        } else if number(&event["count"]) > 1 {
-            format!(
-                "{} (x{} over {first})",
-                duration::age(&event["lastTimestamp"], now),
-                number(&event["count"])
-            )
-        } else {
-            first
-        };
+        let interval = event_age(event, now);
         let source = event["source"]["component"]
             .as_str()
             .filter(|source| !source.is_empty())

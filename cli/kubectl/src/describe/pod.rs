@@ -2,10 +2,12 @@
 
 use jiff::Timestamp;
 use serde_json::Value;
+use trierarch_api::{Quantity, pod_resources};
 use trierarch_console::{duration, jsonpath};
 use trierarch_primitives::ip::url_host;
 
 use super::parts::{self, display_text, number, text, time};
+use super::storage::source::{self, Holder};
 
 /// Describes a pod, without its events.
 pub fn describe(pod: &Value, now: Timestamp) -> String {
@@ -72,6 +74,7 @@ pub fn describe(pod: &Value, now: Timestamp) -> String {
     out.push_str(&parts::map("Node-Selectors", &spec["nodeSelector"]));
     out.push_str(&parts::tolerations("Tolerations", &spec["tolerations"]));
     out.push_str(&topology_spread_constraints(&spec["topologySpreadConstraints"], ""));
+    out.push_str(&scheduling_group(spec, ""));
     out
 }
 
@@ -160,6 +163,7 @@ pub fn template_lines(template: &Value) -> String {
     }
     out.push_str(&parts::map("  Node-Selectors", &spec["nodeSelector"]));
     out.push_str(&parts::tolerations("  Tolerations", &spec["tolerations"]));
+    out.push_str(&scheduling_group(spec, "  "));
     out
 }
 
@@ -248,6 +252,7 @@ fn containers(title: &str, list: &Value, live: Option<(&Value, &Value)>, indent:
         }
         out.push_str(&environment(container, live.map(|(_, pod)| pod)));
         out.push_str(&mounts(container));
+        out.push_str(&devices(container));
     }
     out
 }
@@ -405,13 +410,7 @@ fn environment(container: &Value, pod: Option<&Value>) -> String {
             ));
         } else if from["resourceFieldRef"].is_object() {
             let resource = text(&from["resourceFieldRef"]["resource"]);
-            let (part, kind) = resource.split_once('.').unwrap_or((resource, ""));
-            let value = display_text(&container["resources"][part][kind]);
-            let value = match value.parse::<trierarch_api::Quantity>() {
-                Ok(amount) if !value.is_empty() => amount.units().to_string(),
-                _ if part == "limits" => "node allocatable".to_owned(),
-                _ => "0".to_owned(),
-            };
+            let value = resource_amount(container, &from["resourceFieldRef"]);
             out.push_str(&format!("      {name}:\t{value} ({resource})\n"));
         } else if from["secretKeyRef"].is_object() {
             let key = &from["secretKeyRef"];
@@ -442,13 +441,40 @@ fn environment(container: &Value, pod: Option<&Value>) -> String {
     out
 }
 
-/// Returns the pod's field at a downward API path.
-fn field_of(pod: &Value, path: &str) -> String {
-    if let Some((map, key)) = path.strip_suffix("']").and_then(|path| path.split_once("['")) {
-        let fields = map.split('.').fold(pod, |value, part| &value[part]);
-        return display_text(&fields[key]);
+/// Returns the pod's field at a downward API path. Like kubectl, it resolves only the name and the namespace.
+fn field_of<'a>(pod: &'a Value, path: &str) -> &'a str {
+    match path.strip_prefix("metadata.") {
+        Some(field @ ("name" | "namespace")) => text(&pod["metadata"][field]),
+        _ => "",
     }
-    display_text(path.split('.').fold(pod, |value, part| &value[part]))
+}
+
+/// Returns the request or limit that a variable refers to, in multiples of its divisor.
+fn resource_amount(container: &Value, reference: &Value) -> String {
+    let resource = text(&reference["resource"]);
+    let (side, name) = resource.split_once('.').unwrap_or_default();
+    let amount = pod_resources::quantity(&container["resources"][side][name]).unwrap_or(Quantity::ZERO);
+    if amount.is_zero() && matches!(resource, "limits.cpu" | "limits.memory") {
+        return "node allocatable".to_owned();
+    }
+
+    match pod_resources::quantity(&reference["divisor"]).map(|divisor| divisor.nanos().unsigned_abs()) {
+        None | Some(0) => amount.units().to_string(),
+        Some(divisor) => amount.nanos().unsigned_abs().div_ceil(divisor).to_string(),
+    }
+}
+
+fn devices(container: &Value) -> String {
+    let mut lines: Vec<String> = parts::list(&container["volumeDevices"])
+        .iter()
+        .map(|device| format!("      {} from {}\n", text(&device["devicePath"]), text(&device["name"])))
+        .collect();
+    if lines.is_empty() {
+        return String::new();
+    }
+
+    lines.sort();
+    format!("    Devices:\n{}", lines.concat())
 }
 
 fn mounts(container: &Value) -> String {
@@ -513,142 +539,16 @@ fn volumes(list: &Value, indent: &str) -> String {
     let name_indent = if indent.is_empty() { "" } else { " " };
     for volume in list {
         out.push_str(&format!("  {name_indent}{}:\n", text(&volume["name"])));
-        out.push_str(&volume_source(volume));
+        out.push_str(&source::describe(volume, Holder::Pod));
     }
     out
 }
 
-fn volume_source(volume: &Value) -> String {
-    let optional = |value: &Value| value["optional"] == true;
-    let lines = |kind: &str, fields: &[(&str, String)]| {
-        let mut out = format!("    Type:\t{kind}\n");
-        for (title, value) in fields {
-            out.push_str(&format!("    {title}:\t{value}\n"));
-        }
-        out
-    };
-    let source = |name: &str| Some(&volume[name]).filter(|source| source.is_object());
-    if let Some(s) = source("hostPath") {
-        let kind = s["type"].as_str().unwrap_or("<none>").to_owned();
-        return lines(
-            "HostPath (bare host directory volume)",
-            &[("Path", display_text(&s["path"])), ("HostPathType", kind)],
-        );
+fn scheduling_group(spec: &Value, indent: &str) -> String {
+    match spec["schedulingGroup"]["podGroupName"].as_str() {
+        Some(name) => format!("{indent}SchedulingGroup:\n  PodGroupName:\t{name}\n"),
+        None => String::new(),
     }
-    if let Some(s) = source("emptyDir") {
-        let limit = s["sizeLimit"].as_str().unwrap_or("<unset>").to_owned();
-        return lines(
-            "EmptyDir (a temporary directory that shares a pod's lifetime)",
-            &[("Medium", display_text(&s["medium"])), ("SizeLimit", limit)],
-        );
-    }
-    if let Some(s) = source("secret") {
-        return lines(
-            "Secret (a volume populated by a Secret)",
-            &[
-                ("SecretName", display_text(&s["secretName"])),
-                ("Optional", optional(s).to_string()),
-            ],
-        );
-    }
-    if let Some(s) = source("configMap") {
-        return lines(
-            "ConfigMap (a volume populated by a ConfigMap)",
-            &[
-                ("Name", display_text(&s["name"])),
-                ("Optional", optional(s).to_string()),
-            ],
-        );
-    }
-    if let Some(s) = source("persistentVolumeClaim") {
-        return lines(
-            "PersistentVolumeClaim (a reference to a PersistentVolumeClaim in the same namespace)",
-            &[
-                ("ClaimName", display_text(&s["claimName"])),
-                ("ReadOnly", (s["readOnly"] == true).to_string()),
-            ],
-        );
-    }
-    if let Some(s) = source("nfs") {
-        return lines(
-            "NFS (an NFS mount that lasts the lifetime of a pod)",
-            &[
-                ("Server", display_text(&s["server"])),
-                ("Path", display_text(&s["path"])),
-                ("ReadOnly", (s["readOnly"] == true).to_string()),
-            ],
-        );
-    }
-    if let Some(s) = source("image") {
-        return lines(
-            "Image (a container image or OCI artifact)",
-            &[
-                ("Reference", display_text(&s["reference"])),
-                ("PullPolicy", display_text(&s["pullPolicy"])),
-            ],
-        );
-    }
-    if let Some(s) = source("csi") {
-        return lines(
-            "CSI (a Container Storage Interface (CSI) volume source)",
-            &[
-                ("Driver", display_text(&s["driver"])),
-                ("FSType", display_text(&s["fsType"])),
-                ("ReadOnly", (s["readOnly"] == true).to_string()),
-            ],
-        );
-    }
-    if let Some(s) = source("downwardAPI") {
-        return downward_api_source(s);
-    }
-    if let Some(s) = source("projected") {
-        return projected_source(s);
-    }
-    match volume.as_object().into_iter().flatten().find(|(key, _)| *key != "name") {
-        Some((kind, _)) => format!("    Type:\t{kind}\n"),
-        None => "  <unknown>\n".to_owned(),
-    }
-}
-
-fn downward_api_source(source: &Value) -> String {
-    let mut out = "    Type:\tDownwardAPI (a volume populated by information about the pod)\n    Items:\n".to_owned();
-    for item in source["items"].as_array().into_iter().flatten() {
-        let from = if item["fieldRef"].is_object() {
-            &item["fieldRef"]["fieldPath"]
-        } else {
-            &item["resourceFieldRef"]["resource"]
-        };
-        out.push_str(&format!("      {} -> {}\n", text(from), text(&item["path"])));
-    }
-    out
-}
-
-fn projected_source(source: &Value) -> String {
-    let optional = |value: &Value| value["optional"] == true;
-    let mut out = "    Type:\tProjected (a volume that contains injected data from multiple sources)\n".to_owned();
-    for part in source["sources"].as_array().into_iter().flatten() {
-        if part["secret"].is_object() {
-            out.push_str(&format!(
-                "    SecretName:\t{}\n    Optional:\t{}\n",
-                text(&part["secret"]["name"]),
-                optional(&part["secret"])
-            ));
-        } else if part["downwardAPI"].is_object() {
-            out.push_str("    DownwardAPI:\ttrue\n");
-        } else if part["configMap"].is_object() {
-            out.push_str(&format!(
-                "    ConfigMapName:\t{}\n    Optional:\t{}\n",
-                text(&part["configMap"]["name"]),
-                optional(&part["configMap"])
-            ));
-        } else if part["serviceAccountToken"].is_object() {
-            out.push_str(&format!(
-                "    TokenExpirationSeconds:\t{}\n",
-                number(&part["serviceAccountToken"]["expirationSeconds"])
-            ));
-        }
-    }
-    out
 }
 
 #[cfg(test)]

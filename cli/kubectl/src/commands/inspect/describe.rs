@@ -1,6 +1,7 @@
 //! `describe`: prints human-readable details of objects and related resources.
 
 use anyhow::bail;
+use trierarch_api::Reason;
 use trierarch_console::output::{emit, note};
 use trierarch_session::Session;
 use trierarch_session::bool_flag::BoolFlag as _;
@@ -52,10 +53,10 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
         chunk: args.chunk_size,
         ..ListFilter::default()
     };
-    let wanted = Targets::new(&args.what, &args.files, &filter)
+    let (wanted, mut failures) = Targets::new(&args.what, &args.files, &filter)
         .type_selects_all(true)
         .by_file_labels()
-        .resolve(session)
+        .resolve_each(session)
         .await?;
     let prefix = match wanted.as_slice() {
         [
@@ -65,28 +66,38 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
                 name,
                 ..
             },
-        ] => Some((resource.clone(), namespace.clone(), name.clone())),
+        ] if args.files.is_empty() => Some((resource.clone(), namespace.clone(), name.clone())),
         _ => None,
     };
     let named = wanted.iter().any(|one| matches!(one, ObjectSelection::One { .. }));
-    let (mut found, mut failures) = select::fetch(session, wanted, &filter).await;
+    let (mut found, fetch_failures) = select::fetch(session, wanted, &filter).await;
+    failures.extend(fetch_failures);
+
+    let is_missing = matches!(failures.as_slice(), [error] if errors::has_reason(error, Reason::NotFound));
     let mut by_prefix = false;
-    if let ([], Some((resource, namespace, name))) = (found.as_slice(), prefix) {
+    if is_missing && let Some((resource, namespace, name)) = prefix {
         by_prefix = true;
         found = find_by_name_prefix(session, resource, namespace, &name, &filter).await?;
         if !found.is_empty() {
             failures.clear();
         }
     }
-    let show_events = args.show_events.unwrap_or(found.len() == 1 && !by_prefix);
-    let mut texts = Vec::new();
+
+    let show_events = args
+        .show_events
+        .unwrap_or(found.len() == 1 && failures.is_empty() && !by_prefix);
+    let mut separator = "";
     for target in &found {
-        match describe::describe(session, target, show_events).await {
-            Ok(text) => texts.push(text),
+        match describe::describe(session, target, show_events, args.chunk_size).await {
+            Ok(text) if by_prefix => emit(&format!("{text}\n"))?,
+            Ok(text) => {
+                emit(&format!("{separator}{text}"))?;
+                separator = "\n\n";
+            }
             Err(error) => failures.push(error),
         }
     }
-    emit(&texts.join("\n\n"))?;
+
     if found.is_empty() && failures.is_empty() && !named {
         if args.all_namespaces {
             note("No resources found");

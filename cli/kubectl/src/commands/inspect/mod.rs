@@ -3,6 +3,7 @@
 pub mod auth;
 pub mod describe;
 mod dump;
+pub mod events;
 pub mod explain;
 pub mod get;
 pub mod history;

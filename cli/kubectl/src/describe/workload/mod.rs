@@ -1,13 +1,23 @@
-//! Descriptions of workloads: Deployment, ReplicaSet, ReplicationController, DaemonSet and StatefulSet.
+//! Descriptions of workloads: Deployment, ReplicaSet, ReplicationController, DaemonSet and StatefulSet, and
+//! of the budgets that limit their disruption.
+
+pub(super) mod autoscaler;
+pub(super) mod batch;
 
 use serde_json::Value;
 
 use super::parts::{self, display_text, number, text, time};
 use super::pod;
-use crate::pods;
+use super::sheet::Sheet;
+use crate::print::table::labels_text;
 
 fn selector(object: &Value) -> String {
-    pods::selector_of(object).unwrap_or_else(|| "<none>".to_owned())
+    let selector = &object["spec"]["selector"];
+    if object["kind"] == "ReplicationController" {
+        labels_text(selector)
+    } else {
+        parts::selector(selector)
+    }
 }
 
 /// Describes a Deployment, without its events. `sets` are its ReplicaSets.
@@ -107,7 +117,7 @@ pub fn pod_controller(object: &Value, pods: &[Value]) -> String {
     if kind == "DaemonSet" {
         out.push_str(&format!(
             "Node-Selector:\t{}\n",
-            selector_text(&spec["template"]["spec"]["nodeSelector"])
+            labels_text(&spec["template"]["spec"]["nodeSelector"])
         ));
     }
     out.push_str(&parts::labels(object));
@@ -141,13 +151,7 @@ pub fn pod_controller(object: &Value, pods: &[Value]) -> String {
                 number(&spec["replicas"]),
                 number(&status["replicas"])
             ));
-            out.push_str(&format!(
-                "Update Strategy:\t{}\n",
-                text(&spec["updateStrategy"]["type"])
-            ));
-            if let Some(partition) = spec["updateStrategy"]["rollingUpdate"]["partition"].as_i64() {
-                out.push_str(&format!("  Partition:\t{partition}\n"));
-            }
+            out.push_str(&update_and_retention(spec));
         }
         _ => {
             out.push_str(&parts::controller(object));
@@ -168,18 +172,37 @@ pub fn pod_controller(object: &Value, pods: &[Value]) -> String {
     out
 }
 
-fn selector_text(map: &Value) -> String {
-    let pairs: Vec<String> = map
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(key, value)| format!("{key}={}", text(value)))
-        .collect();
-    if pairs.is_empty() {
-        "<none>".to_owned()
-    } else {
-        pairs.join(",")
+pub(super) fn disruption_budget(budget: &Value) -> String {
+    let spec = &budget["spec"];
+    let status = &budget["status"];
+
+    let mut out = Sheet::named(budget);
+    out.optional("Min available", &spec["minAvailable"]);
+    out.optional("Max unavailable", &spec["maxUnavailable"]);
+    out.field("Selector", parts::selector(&spec["selector"]));
+    out.line("Status:");
+    out.field("    Allowed disruptions", number(&status["disruptionsAllowed"]));
+    out.field("    Current", number(&status["currentHealthy"]));
+    out.field("    Desired", number(&status["desiredHealthy"]));
+    out.field("    Total", number(&status["expectedPods"]));
+    out.finish()
+}
+
+/// Formats how a StatefulSet replaces its pods and when it deletes their claims.
+fn update_and_retention(spec: &Value) -> String {
+    let strategy = &spec["updateStrategy"];
+
+    let mut out = Sheet::default();
+    out.value("Update Strategy", &strategy["type"]);
+    out.optional("  Partition", &strategy["rollingUpdate"]["partition"]);
+    out.optional("  MaxUnavailable", &strategy["rollingUpdate"]["maxUnavailable"]);
+
+    if let Some(policy) = spec.get("persistentVolumeClaimRetentionPolicy") {
+        out.line("Persistent Volume Claim Retention Policy:");
+        out.value("  WhenDeleted", &policy["whenDeleted"]);
+        out.value("  WhenScaled", &policy["whenScaled"]);
     }
+    out.finish()
 }
 
 fn claims(list: &Value) -> String {
@@ -192,10 +215,10 @@ fn claims(list: &Value) -> String {
         out.push_str(&format!("  Name:\t{}\n", text(&claim["metadata"]["name"])));
         out.push_str(&format!(
             "  StorageClass:\t{}\n",
-            text(&claim["spec"]["storageClassName"])
+            trierarch_api::volumes::class_name(claim)
         ));
         out.push_str(&parts::map("  Labels", &claim["metadata"]["labels"]));
-        out.push_str(&parts::annotations("  Annotations", &claim["metadata"]["annotations"]));
+        out.push_str(&parts::map("  Annotations", &claim["metadata"]["annotations"]));
         out.push_str(&format!(
             "  Capacity:\t{}\n",
             display_text(&claim["spec"]["resources"]["requests"]["storage"])

@@ -1,21 +1,13 @@
 //! Descriptions of Services, Endpoints and EndpointSlices.
 
+pub(super) mod addresses;
+pub(super) mod ingress;
+pub(super) mod policy;
+
 use serde_json::Value;
-use trierarch_primitives::ip::url_host;
 
+use self::addresses::ready_endpoints;
 use super::parts::{self, display_text, number, text};
-
-/// The maximum number of addresses on one line.
-const ADDRESSES_MAX: usize = 3;
-
-fn joined(list: &Value) -> String {
-    list.as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .collect::<Vec<_>>()
-        .join(",")
-}
 
 /// Describes a Service, without its events.
 pub fn service(service: &Value, slices: &Value) -> String {
@@ -44,19 +36,22 @@ pub fn service(service: &Value, slices: &Value) -> String {
     let or_none = |text: String| {
         if text.is_empty() { "<none>".to_owned() } else { text }
     };
-    out.push_str(&format!("IP Families:\t{}\n", or_none(joined(&spec["ipFamilies"]))));
+    out.push_str(&format!(
+        "IP Families:\t{}\n",
+        or_none(parts::join(&spec["ipFamilies"], ","))
+    ));
     out.push_str(&format!(
         "IP:\t{}\nIPs:\t{}\n",
         text(&spec["clusterIP"]),
-        or_none(joined(&spec["clusterIPs"]))
+        or_none(parts::join(&spec["clusterIPs"], ","))
     ));
     for (title, value) in [
-        ("External IPs", joined(&spec["externalIPs"])),
+        ("External IPs", parts::join(&spec["externalIPs"], ",")),
         ("Desired LoadBalancer IP", display_text(&spec["loadBalancerIP"])),
         ("External Name", display_text(&spec["externalName"])),
         (
             "LoadBalancer Ingress",
-            ingress(&service["status"]["loadBalancer"]["ingress"]),
+            balancer_addresses(&service["status"]["loadBalancer"]["ingress"]),
         ),
     ] {
         if !value.is_empty() {
@@ -79,14 +74,20 @@ pub fn service(service: &Value, slices: &Value) -> String {
                 number(&port["nodePort"])
             ));
         }
-        out.push_str(&format!("Endpoints:\t{}\n", addresses(slices, text(&port["name"]))));
+        out.push_str(&format!(
+            "Endpoints:\t{}\n",
+            ready_endpoints(slices, text(&port["name"]))
+        ));
     }
     out.push_str(&format!("Session Affinity:\t{}\n", text(&spec["sessionAffinity"])));
     for (title, value) in [
         ("External Traffic Policy", display_text(&spec["externalTrafficPolicy"])),
         ("Internal Traffic Policy", display_text(&spec["internalTrafficPolicy"])),
         ("HealthCheck NodePort", display_text(&spec["healthCheckNodePort"])),
-        ("LoadBalancer Source Ranges", joined(&spec["loadBalancerSourceRanges"])),
+        (
+            "LoadBalancer Source Ranges",
+            parts::join(&spec["loadBalancerSourceRanges"], ","),
+        ),
         ("Traffic Distribution", display_text(&spec["trafficDistribution"])),
     ] {
         if !value.is_empty() && value != "0" {
@@ -96,7 +97,7 @@ pub fn service(service: &Value, slices: &Value) -> String {
     out
 }
 
-fn ingress(list: &Value) -> String {
+fn balancer_addresses(list: &Value) -> String {
     let entries: Vec<String> = list
         .as_array()
         .into_iter()
@@ -108,48 +109,6 @@ fn ingress(list: &Value) -> String {
         })
         .collect();
     entries.join(", ")
-}
-
-/// Formats the first few ready endpoints of a port.
-fn addresses(slices: &Value, port: &str) -> String {
-    let slices = slices["items"].as_array().map(Vec::as_slice).unwrap_or_default();
-    if slices.is_empty() {
-        return "<none>".to_owned();
-    }
-    let mut found = Vec::new();
-    for slice in slices {
-        for entry in slice["ports"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter(|entry| text(&entry["name"]) == port)
-        {
-            for endpoint in slice["endpoints"].as_array().into_iter().flatten() {
-                if endpoint["conditions"]["ready"] == false {
-                    continue;
-                }
-                for address in endpoint["addresses"]
-                    .as_array()
-                    .into_iter()
-                    .flatten()
-                    .filter_map(Value::as_str)
-                {
-                    let host = url_host(address);
-                    found.push(if entry["port"].is_null() {
-                        address.to_owned()
-                    } else {
-                        format!("{host}:{}", number(&entry["port"]))
-                    });
-                }
-            }
-        }
-    }
-    let shown = found.iter().take(ADDRESSES_MAX).cloned().collect::<Vec<_>>().join(",");
-    if found.len() > ADDRESSES_MAX {
-        format!("{shown} + {} more...", found.len() - ADDRESSES_MAX)
-    } else {
-        shown
-    }
 }
 
 /// Describes an Endpoints object, without its events.
@@ -275,11 +234,11 @@ mod tests {
         let endpoint = |address: &str, ready: bool| json!({"addresses": [address], "conditions": {"ready": ready}});
         let slices = json!({"items": [{"ports": [{"name": "", "port": 80}], "endpoints": [endpoint("10.0.0.1", true), endpoint("10.0.0.2", false), endpoint("10.0.0.3", true), endpoint("10.0.0.4", true), endpoint("fd00::1", true)]}]});
         assert_eq!(
-            addresses(&slices, ""),
+            ready_endpoints(&slices, ""),
             "10.0.0.1:80,10.0.0.3:80,10.0.0.4:80 + 1 more..."
         );
-        assert_eq!(addresses(&slices, "other"), "");
-        assert_eq!(addresses(&json!({"items": []}), ""), "<none>");
+        assert_eq!(ready_endpoints(&slices, "other"), "");
+        assert_eq!(ready_endpoints(&json!({"items": []}), ""), "<none>");
     }
 
     #[test]
