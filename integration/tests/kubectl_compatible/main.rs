@@ -12,6 +12,7 @@
 )]
 
 mod copies;
+mod descriptions;
 mod fallback;
 mod mistakes;
 
@@ -206,6 +207,16 @@ struct Outcome {
 
 impl World {
     fn run(&self, program: &PathBuf, leading: &[&str], line: &str) -> Result<Outcome> {
+        let outcome = self.run_exact(program, leading, line)?;
+        Ok(Outcome {
+            stdout: normalize(&outcome.stdout),
+            stderr: normalize(&outcome.stderr),
+            code: outcome.code,
+        })
+    }
+
+    /// Runs a command and returns its output without normalizing it.
+    fn run_exact(&self, program: &PathBuf, leading: &[&str], line: &str) -> Result<Outcome> {
         let (words, input) = line.split_once(" <<< ").unwrap_or((line, ""));
         let words = shell_words(words);
         let mut command = Command::new(program);
@@ -229,8 +240,8 @@ impl World {
         }
         let output = child.wait_with_output()?;
         Ok(Outcome {
-            stdout: normalize(&text(&output.stdout)),
-            stderr: normalize(&text(&output.stderr)),
+            stdout: text(&output.stdout),
+            stderr: text(&output.stderr),
             code: output.status.code(),
         })
     }
@@ -412,6 +423,7 @@ fn main() -> ExitCode {
         })
         .step("messages_and_errors", |world| world.compare(MESSAGES, 37, false))
         .step("changes", |world| world.compare(CHANGES, 37, true))
+        .step("descriptions_and_events", |world| descriptions::compare(world))
         .step("mistakes", |_| mistakes::replay())
         .step("copies", |world| {
             if world.cluster.is_none() {

@@ -19,13 +19,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const POLLS_MAX: u32 = 240;
 
 /// The collections that the command lines can change, by the prefix of their paths.
-const COLLECTIONS: [(&str, &str); 6] = [
+const COLLECTIONS: [(&str, &str); 9] = [
     (
         "/api/v1",
         "namespaces nodes secrets configmaps services serviceaccounts pods resourcequotas",
     ),
     ("/apis/apps/v1", "deployments replicasets"),
     ("/apis/batch/v1", "jobs cronjobs"),
+    ("/apis/autoscaling/v2", "horizontalpodautoscalers"),
+    ("/apis/certificates.k8s.io/v1", "certificatesigningrequests"),
+    ("/apis/networking.k8s.io/v1", "ingresses"),
     ("/apis/policy/v1", "poddisruptionbudgets"),
     ("/apis/scheduling.k8s.io/v1", "priorityclasses"),
     (

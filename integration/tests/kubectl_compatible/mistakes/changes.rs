@@ -31,7 +31,7 @@ pub(super) fn between(before: &Objects, after: &Objects) -> Objects {
 
     for (path, new) in after.iter().filter(|(path, new)| before.get(*path) != Some(new)) {
         let Some(old) = before.get(path) else {
-            let is_generated = new["metadata"]["generateName"].is_string();
+            let is_generated = new["metadata"]["generateName"].is_string() || path.contains("/node-debugger-");
             let path = if is_generated {
                 path.trim_end_matches(char::is_alphanumeric)
             } else {
@@ -87,6 +87,12 @@ pub(super) fn difference(old: &Value, new: &Value) -> Option<Value> {
 
 fn normal(object: &Value) -> Value {
     let mut object = object.clone();
+    // The decision on a signing request is the only status that is compared.
+    if object["spec"]["signerName"].is_string() {
+        let conditions = object["status"]["conditions"].as_array().into_iter().flatten();
+        let decisions: Value = conditions.map(|condition| condition["type"].clone()).collect();
+        object["conditions"] = decisions;
+    }
     if let Some(fields) = object.as_object_mut() {
         fields.remove("status");
     }

@@ -1,9 +1,21 @@
 //! The objects and the kubeconfig that every command line starts from.
 
+use std::sync::LazyLock;
+
+use base64::Engine as _;
 use serde_json::{Value, json};
 
 pub(super) const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 const REVISION: &str = "deployment.kubernetes.io/revision";
+
+/// A value for `spec.request` of a CertificateSigningRequest.
+pub(crate) static SIGNING_REQUEST: LazyLock<String> = LazyLock::new(|| {
+    let key = rcgen::KeyPair::generate().expect("the default algorithm is supported");
+    let pem = rcgen::CertificateParams::new(["shop.invalid", "db.invalid", "192.0.2.1"].map(str::to_owned))
+        .and_then(|parameters| parameters.serialize_request(&key)?.pem())
+        .expect("the names are valid");
+    base64::engine::general_purpose::STANDARD.encode(pem)
+});
 
 /// Returns the paths and contents of the objects, in the order of their creation. In place of its UID, an owner
 /// reference has the path of the owner.
@@ -68,6 +80,16 @@ pub(super) fn objects() -> Vec<(String, Value)> {
     add(&core("pods"), "web", "web", pod.clone());
     pod["spec"]["volumes"] = json!([{"name": "data", "emptyDir": {}}]);
     add(&core("pods"), "db", "db", pod);
+
+    let rbac = |plural: &str| format!("/apis/rbac.authorization.k8s.io/v1/namespaces/shop/{plural}");
+    let rule = json!({"apiGroups": [""], "resources": ["pods"], "verbs": ["get", "list"]});
+    let binding = json!({"roleRef": {"kind": "Role", "name": "staff"}, "subjects": [{"kind": "User", "name": "old"}]});
+    add(&rbac("roles"), "staff", "web", json!({"rules": [rule]}));
+    add(&rbac("rolebindings"), "staff", "web", binding);
+
+    let requests = "/apis/certificates.k8s.io/v1/certificatesigningrequests";
+    let request = json!({"signerName": "shop.invalid/web", "usages": ["server auth"], "request": *SIGNING_REQUEST});
+    add(requests, "web", "web", json!({"spec": request}));
     objects
 }
 

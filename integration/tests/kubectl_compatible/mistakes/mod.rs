@@ -19,6 +19,7 @@ use serde_json::{Value, json};
 use trierarch_integration::cluster::{binary, succeed};
 
 use self::bench::Bench;
+pub(crate) use self::fixture::SIGNING_REQUEST;
 use self::generate::Grammar;
 
 /// The seeds of the sample that CI replays.
