@@ -1,17 +1,22 @@
 //! The kubectl commands, one module per command or group of related commands.
 
+mod access;
 pub mod completion;
 pub mod config;
 mod containers;
 pub mod create;
 mod inspect;
 pub mod kustomize;
+pub mod kuberc;
 mod modify;
 pub mod nodes;
+pub mod proxy;
+pub mod plugin;
 mod workloads;
 
 // The folders only group the files. Their modules are used through these paths.
-pub use self::containers::{copy, exec, logs, port_forward, port_target};
-pub use self::inspect::{auth, describe, explain, get, history, info, top, wait};
+pub use self::access::certificate;
+pub use self::containers::{copy, debug, exec, logs, port_forward, port_target};
+pub use self::inspect::{auth, describe, events, explain, get, history, info, top, wait};
 pub use self::modify::{apply, delete, diff, edit, label, patch, replace};
 pub use self::workloads::{autoscale, expose, rollout, run, scale, set};

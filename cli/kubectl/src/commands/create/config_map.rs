@@ -28,5 +28,9 @@ pub fn object(args: &Args) -> anyhow::Result<Value> {
             object[field] = data;
         }
     }
+
+    if args.sources.append_hash {
+        super::hash::append(&mut object);
+    }
     Ok(object)
 }

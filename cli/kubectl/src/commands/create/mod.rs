@@ -1,24 +1,33 @@
 //! `create`: creates objects from files or, for the most common kinds, from command-line arguments.
 
 mod config_map;
+mod creation;
+mod hash;
+mod ingress;
 mod rbac;
 mod secret;
 mod service;
 mod sources;
+mod token;
+pub mod values;
 mod workload;
 
 use anyhow::bail;
 use serde_json::{Value, json};
-use trierarch_client::Request;
 use trierarch_session::Session;
 use trierarch_session::bool_flag::BoolFlag as _;
 use trierarch_session::manifest::{FileArgs, Loaded, resolve_object};
 
+pub use self::creation::{Common, Creation};
+pub use self::rbac::subjects;
 pub use self::workload::job_from_cron_job;
+use crate::commands::edit::{self, LineEndingArgs};
 use crate::errors::{self, with_source};
-use crate::mutate::{self, DryRun, DryRunArgs, Report, ValidateArgs};
-use crate::print::OutputArgs;
-use crate::{last_applied, select};
+use crate::mutate::{DryRun, RecordArgs};
+use crate::select;
+
+/// The kinds of the subcommands that have no namespace. A client-side dry run must know them without the server.
+const CLUSTER_SCOPED: [&str; 4] = ["Namespace", "ClusterRole", "ClusterRoleBinding", "PriorityClass"];
 
 /// Arguments of `create`.
 #[derive(clap::Args, Debug)]
@@ -49,23 +58,13 @@ pub struct Args {
     #[arg(long, value_name = "PATH")]
     #[arg(conflicts_with_all = ["selector", "output", "template", "save_config", "field_manager"])]
     pub raw: Option<String>,
-}
-
-/// Flags shared by `create` and its subcommands.
-#[derive(clap::Args, Clone, Debug)]
-pub struct Common {
-    #[command(flatten)]
-    pub output: OutputArgs,
-    #[command(flatten)]
-    pub dry_run: DryRunArgs,
-    #[command(flatten)]
-    pub validate: ValidateArgs,
-    /// Save the configuration in the last-applied annotation, as apply does
+    /// Open the objects in an editor before creating them
     #[arg(long, bool_flag(false))]
-    pub save_config: bool,
-    /// Name of the field manager that owns the created fields
-    #[arg(long, default_value = "kubectl-create")]
-    pub field_manager: String,
+    pub edit: bool,
+    #[command(flatten)]
+    pub line_endings: LineEndingArgs,
+    #[command(flatten)]
+    pub record: RecordArgs,
 }
 
 /// The kinds that can be created without a manifest.
@@ -94,7 +93,7 @@ pub enum CreateCommand {
     #[command(visible_alias = "sa")]
     Serviceaccount(NameArgs),
     /// Request a token for a service account
-    Token(rbac::TokenArgs),
+    Token(token::Args),
     /// Create a Role, which defines permissions in a namespace
     Role(rbac::RoleArgs),
     /// Create a ClusterRole, which defines cluster-wide permissions
@@ -104,6 +103,7 @@ pub enum CreateCommand {
     /// Create a ClusterRoleBinding, which grants a ClusterRole in the whole cluster
     Clusterrolebinding(rbac::ClusterRoleBindingArgs),
     /// Create a ResourceQuota, which limits resource usage in a namespace
+    #[command(visible_alias = "resourcequota")]
     Quota(workload::QuotaArgs),
     /// Create a PriorityClass, which sets the scheduling priority of pods
     #[command(visible_alias = "pc")]
@@ -111,12 +111,9 @@ pub enum CreateCommand {
     /// Create a PodDisruptionBudget, which limits how many pods can be evicted at once
     #[command(visible_alias = "pdb")]
     Poddisruptionbudget(workload::BudgetArgs),
-    /// Not supported: use a manifest or the upstream kubectl
-    #[command(visible_alias = "ing", hide = true)]
-    Ingress {
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        words: Vec<String>,
-    },
+    /// Create an Ingress, which routes HTTP requests to Services
+    #[command(visible_alias = "ing")]
+    Ingress(ingress::Args),
 }
 
 /// Arguments of the subcommands that need only a name.
@@ -151,7 +148,7 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
             json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": args.name}}),
             &args.common,
         ),
-        CreateCommand::Token(args) => return rbac::token(session, args).await,
+        CreateCommand::Token(args) => return token::run(session, args).await,
         CreateCommand::Role(args) => (rbac::role(session, args).await?, &args.common),
         CreateCommand::Clusterrole(args) => (rbac::cluster_role(session, args).await?, &args.common),
         CreateCommand::Rolebinding(args) => (rbac::role_binding(args)?, &args.common),
@@ -159,9 +156,7 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
         CreateCommand::Quota(args) => (workload::quota(args)?, &args.common),
         CreateCommand::Priorityclass(args) => (workload::priority_class(args)?, &args.common),
         CreateCommand::Poddisruptionbudget(args) => (workload::budget(args)?, &args.common),
-        CreateCommand::Ingress { .. } => {
-            bail!("create ingress is not supported: use a manifest with -f, or the upstream kubectl")
-        }
+        CreateCommand::Ingress(args) => (ingress::object(args)?, &args.common),
     };
     create_generated(session, object, common).await
 }
@@ -170,38 +165,34 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
 ///
 /// # Errors
 /// Returns an error if a flag is invalid or the server rejects the request.
-pub async fn create_generated(session: &Session, mut object: Value, common: &Common) -> anyhow::Result<()> {
-    let dry_run = common.dry_run.parse()?;
-    let report = Report::new(&common.output, dry_run)?;
-    let query = mutate::query(dry_run, &common.field_manager, common.validate.parse()?);
+async fn create_generated(session: &Session, mut object: Value, common: &Common) -> anyhow::Result<()> {
+    let creation = Creation::new(common)?;
     anyhow::ensure!(object["metadata"]["name"] != "", "name must be specified");
-    // A client-side dry run without an explicit namespace does not need the server.
-    let offline = dry_run == DryRun::Client && !session.namespace_given;
+    if session.namespace_given && !CLUSTER_SCOPED.iter().any(|kind| object["kind"] == *kind) {
+        object["metadata"]["namespace"] = json!(session.namespace);
+    }
+
     let mut manifest = Loaded {
-        object: object.clone(),
+        object,
         source: String::new(),
     };
-    let mut path = String::new();
-    if !offline {
-        let discovery = session.discovery().await?;
-        let (resource, namespace) =
-            resolve_object(&discovery, &mut manifest, &session.namespace, session.namespace_given)?;
-        path = resource.collection_path(namespace.as_deref());
-        if session.namespace_given || dry_run != DryRun::Client {
-            object = manifest.object;
-        }
-    }
-    if common.save_config {
-        object = last_applied::with_annotation(&object);
-    }
-    if dry_run == DryRun::Client {
-        return report.show(&object, "created");
-    }
-    let stored = session
-        .json(Request::json(http::Method::POST, format!("{path}{query}"), &object))
+    let collection = match creation.dry_run {
+        DryRun::Client => String::new(),
+        _ => collection_of(session, &mut manifest).await?,
+    };
+
+    let stored = creation
+        .send(session, &collection, manifest.object.clone())
         .await
-        .map_err(|error| failed_to_create(error, &object))?;
-    report.show(&stored, "created")
+        .map_err(|error| failed_to_create(error, &manifest.object))?;
+    creation.report.show(&stored, "created")
+}
+
+/// Sets the namespace of an object and returns the path of its collection.
+async fn collection_of(session: &Session, manifest: &mut Loaded) -> anyhow::Result<String> {
+    let discovery = session.discovery().await?;
+    let (resource, namespace) = resolve_object(&discovery, manifest, &session.namespace, session.namespace_given)?;
+    Ok(resource.collection_path(namespace.as_deref()))
 }
 
 /// Adds "failed to create" to a server error, for the same kinds as upstream kubectl does.
@@ -213,7 +204,7 @@ fn failed_to_create(error: anyhow::Error, object: &Value) -> anyhow::Error {
         "ResourceQuota" => "quota".to_owned(),
         "PodDisruptionBudget" => "poddisruptionbudgets".to_owned(),
         "ConfigMap" | "CronJob" | "Deployment" | "Job" | "PriorityClass" | "RoleBinding" | "ClusterRoleBinding"
-        | "ServiceAccount" => kind.to_lowercase(),
+        | "Ingress" | "ServiceAccount" => kind.to_lowercase(),
         _ => return error,
     };
     named_failure(error, &kind_label, ":")
@@ -231,53 +222,38 @@ async fn from_files(session: &Session, args: &Args) -> anyhow::Result<()> {
         bail!("must specify one of -f and -k");
     }
     let common = &args.common;
-    let dry_run = common.dry_run.parse()?;
-    let report = Report::new(&common.output, dry_run)?;
-    let query = mutate::query(dry_run, &common.field_manager, common.validate.parse()?);
+    let creation = Creation::new(common)?;
     if let Some(path) = &args.raw {
-        return crate::raw::send(
-            session,
-            http::Method::POST,
-            &common.validate.add_to(path)?,
-            &args.files,
-            dry_run,
-        )
-        .await;
+        anyhow::ensure!(!args.edit, "--raw and --edit are mutually exclusive");
+        let path = common.validate.add_to(path)?;
+        return crate::raw::send(session, http::Method::POST, &path, &args.files, creation.dry_run).await;
     }
+
     let labels = args.selector.as_deref().and_then(select::Selector::labels);
-    let loaded = select::load(&args.files, labels.as_ref())?;
+    let (mut loaded, mut failures) = select::load_each(&args.files, labels.as_ref())?;
     if loaded.is_empty() {
+        errors::aggregate(failures)?;
         bail!("no objects passed to create");
     }
-    let discovery = session.discovery().await?;
-    let mut failures = Vec::new();
+
+    // An unreachable server is reported once, and before the user starts to edit.
+    session.discovery().await?;
+    if args.edit {
+        loaded = edit::before_creation(loaded, &common.output, &args.line_endings)?;
+    }
+
     for mut manifest in loaded {
-        let resolution = resolve_object(&discovery, &mut manifest, &session.namespace, session.namespace_given);
-        let (resource, namespace) = match resolution {
-            Ok(resolved) => resolved,
+        let collection = match collection_of(session, &mut manifest).await {
+            Ok(collection) => collection,
             Err(error) => {
                 failures.push(error);
                 continue;
             }
         };
-        let object = if common.save_config {
-            last_applied::with_annotation(&manifest.object)
-        } else {
-            manifest.object
-        };
-        if dry_run == DryRun::Client {
-            report.show(&object, "created")?;
-            continue;
-        }
-        match mutate::create(
-            session,
-            &resource.collection_path(namespace.as_deref()),
-            &query,
-            &object,
-        )
-        .await
-        {
-            Ok(stored) => report.show(&stored, "created")?,
+
+        args.record.stamp(&mut manifest.object);
+        match creation.send(session, &collection, manifest.object).await {
+            Ok(stored) => creation.report.show(&stored, "created")?,
             Err(error) => failures.push(with_source(error, "creating", Some(&manifest.source))),
         }
     }

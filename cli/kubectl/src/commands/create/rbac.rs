@@ -1,12 +1,28 @@
-//! `create role|clusterrole|rolebinding|clusterrolebinding|token`.
+//! `create role|clusterrole|rolebinding|clusterrolebinding`.
 
 use anyhow::bail;
 use serde_json::{Value, json};
-use trierarch_console::duration;
-use trierarch_console::output::{emit, note};
-use trierarch_session::{Session, escape};
+use trierarch_console::output::note;
+use trierarch_session::Session;
 
 use super::Common;
+
+const STANDARD_VERBS: [&str; 14] = [
+    "*",
+    "bind",
+    "create",
+    "delete",
+    "deletecollection",
+    "escalate",
+    "get",
+    "impersonate",
+    "list",
+    "patch",
+    "proxy",
+    "update",
+    "use",
+    "watch",
+];
 
 /// Flags that define an RBAC rule.
 #[derive(clap::Args, Clone, Debug)]
@@ -57,19 +73,25 @@ async fn rules(session: &Session, args: &RuleArgs) -> anyhow::Result<Vec<Value>>
     if args.resource.is_empty() {
         bail!("at least one resource must be specified");
     }
+    for verb in distinct(&args.verb) {
+        if !STANDARD_VERBS.contains(&verb.as_str()) {
+            note(format!("Warning: '{verb}' is not a standard resource verb"));
+        }
+    }
+
     let discovery = session.discovery().await?;
     let mut groups: Vec<(String, Vec<String>)> = Vec::new();
     for word in distinct(&args.resource) {
         let (name, sub) = word
             .split_once('/')
             .map_or((word.as_str(), None), |(name, sub)| (name, Some(sub)));
-        let (group, mut resource) = if name == "*" {
-            (String::new(), "*".to_owned())
-        } else if let Some(group) = name.strip_prefix("*.") {
-            (group.to_owned(), "*".to_owned())
-        } else {
-            let found = discovery.resource(name)?;
-            (found.group.clone(), found.plural.clone())
+        let (plural, group) = name.split_once('.').unwrap_or((name, ""));
+        let is_virtual = plural == "*" || args.verb.iter().any(|verb| is_special_pair(verb, plural, group));
+        let (group, mut resource) = match discovery.resource(name) {
+            Ok(found) => (found.group.clone(), found.plural.clone()),
+            Err(_) if is_virtual => (group.to_owned(), plural.to_owned()),
+            Err(error) if group.is_empty() => return Err(error.into()),
+            Err(_) => bail!("the server doesn't have a resource type {plural:?} in group {group:?}"),
         };
         if let Some(sub) = sub.filter(|sub| !sub.is_empty()) {
             resource = format!("{resource}/{sub}");
@@ -108,20 +130,25 @@ fn distinct(words: &[String]) -> Vec<&String> {
     found
 }
 
+/// Returns whether authorization checks a special verb on a resource, which discovery then need not list.
+fn is_special_pair(verb: &str, resource: &str, group: &str) -> bool {
+    matches!(
+        (verb, resource, group),
+        ("impersonate", "users" | "groups" | "serviceaccounts", "")
+            | ("impersonate", "userextras", "authentication.k8s.io")
+            | ("use", "podsecuritypolicies", "policy" | "extensions")
+    )
+}
+
 /// Refuses a special verb that would grant nothing on any of the resources, which are listed by API group.
 fn check_verbs(verbs: &[String], groups: &[(String, Vec<String>)]) -> anyhow::Result<()> {
     for verb in verbs {
         // An extension may check any verb. Its group has a dot, as does the group of roles.
         let may_apply = |(group, resources): &(String, Vec<String>)| {
-            let is_usual = |resource: &str| {
-                matches!(
-                    (verb.as_str(), resource),
-                    ("impersonate", "serviceaccounts") | ("use", "podsecuritypolicies")
-                )
-            };
             group.contains('.')
-                || resources.iter().all(|resource| resource.starts_with('*'))
-                || resources.iter().any(|resource| is_usual(resource))
+                || resources
+                    .iter()
+                    .any(|resource| resource.starts_with('*') || is_special_pair(verb, resource, group))
         };
         if matches!(verb.as_str(), "use" | "bind" | "escalate" | "impersonate")
             && !groups.iter().any(may_apply)
@@ -236,16 +263,17 @@ pub struct BindingSubjects {
     pub serviceaccount: Vec<String>,
 }
 
-fn subjects(args: &BindingSubjects) -> anyhow::Result<Vec<Value>> {
+/// Builds the subjects of a binding. Service accounts have the form `NAMESPACE:NAME`.
+pub fn subjects(users: &[String], groups: &[String], accounts: &[String]) -> anyhow::Result<Vec<Value>> {
     let mut found = Vec::new();
-    for (kind, names) in [("User", &args.user), ("Group", &args.group)] {
+    for (kind, names) in [("User", users), ("Group", groups)] {
         found.extend(
             names
                 .iter()
                 .map(|name| json!({"kind": kind, "apiGroup": "rbac.authorization.k8s.io", "name": name})),
         );
     }
-    for account in &args.serviceaccount {
+    for account in accounts {
         let Some((namespace, name)) = account
             .split_once(':')
             .filter(|(namespace, name)| !namespace.is_empty() && !name.is_empty())
@@ -284,93 +312,11 @@ pub fn cluster_role_binding(args: &ClusterRoleBindingArgs) -> anyhow::Result<Val
 fn binding(kind: &str, name: &str, role_kind: &str, role: &str, args: &BindingSubjects) -> anyhow::Result<Value> {
     let mut object = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": kind, "metadata": {"name": name},
         "roleRef": {"apiGroup": "rbac.authorization.k8s.io", "kind": role_kind, "name": role}});
-    let subjects = subjects(args)?;
+    let subjects = subjects(&args.user, &args.group, &args.serviceaccount)?;
     if !subjects.is_empty() {
         object["subjects"] = json!(subjects);
     }
     Ok(object)
-}
-
-/// Arguments of `create token`.
-#[derive(clap::Args, Debug)]
-pub struct TokenArgs {
-    /// Name of the service account
-    pub name: String,
-    /// Requested lifetime of the token, such as 10m or 1h; 0s uses the server's default
-    #[arg(long, default_value = "0s")]
-    pub duration: String,
-    /// Audience of the token (may be repeated)
-    #[arg(long)]
-    pub audience: Vec<String>,
-    /// Kind of the object to bind the token to: Pod, Secret or Node
-    #[arg(long)]
-    pub bound_object_kind: Option<String>,
-    /// Name of the object to bind the token to
-    #[arg(long)]
-    pub bound_object_name: Option<String>,
-    /// UID of the object to bind the token to
-    #[arg(long)]
-    pub bound_object_uid: Option<String>,
-    /// Print the whole TokenRequest in this format, json or yaml, instead of only the token
-    #[arg(short, long)]
-    pub output: Option<String>,
-}
-
-/// Requests a service account token and prints it.
-///
-/// # Errors
-/// Returns an error if the flags are invalid or the server rejects the request.
-pub async fn token(session: &Session, args: &TokenArgs) -> anyhow::Result<()> {
-    let seconds = duration::parse(&args.duration)?.as_secs();
-    let mut spec = json!({});
-    if seconds > 0 {
-        spec["expirationSeconds"] = json!(seconds);
-    }
-    if !args.audience.is_empty() {
-        spec["audiences"] = json!(args.audience);
-    }
-    if let Some(kind) = &args.bound_object_kind {
-        let Some(name) = &args.bound_object_name else {
-            bail!("--bound-object-name is required if --bound-object-kind is provided")
-        };
-        let version = match kind.as_str() {
-            "Pod" | "Secret" | "Node" => "v1",
-            _ => bail!("supported --bound-object-kind values are Node, Pod, Secret"),
-        };
-        spec["boundObjectRef"] =
-            json!({"kind": kind, "apiVersion": version, "name": name, "uid": args.bound_object_uid});
-    } else if args.bound_object_name.is_some() || args.bound_object_uid.is_some() {
-        bail!("--bound-object-name can only be set if --bound-object-kind is provided");
-    }
-    let request = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
-    let path = format!(
-        "/api/v1/namespaces/{}/serviceaccounts/{}/token",
-        session.namespace,
-        escape(&trierarch_session::path_segment::Name::new(&args.name)?)
-    );
-    let response = session
-        .json(trierarch_client::Request::json(http::Method::POST, path, &request))
-        .await
-        .map_err(|error| match crate::errors::as_api_error(&error) {
-            Some(api_error) => anyhow::anyhow!("failed to create token: {}", api_error.message),
-            None => error,
-        })?;
-    match args.output.as_deref() {
-        Some("json") => emit(&trierarch_console::json::pretty(&response)),
-        Some("yaml") => emit(&crate::print::yaml::text(&response)),
-        Some(other) => {
-            bail!("unable to match a printer suitable for the output format {other:?}, allowed formats are: json,yaml")
-        }
-        None => {
-            let Some(token) = response["status"]["token"].as_str() else {
-                bail!("failed to create token: no token in server response")
-            };
-            if response["status"]["expirationTimestamp"].is_null() {
-                note("Warning: the token never expires");
-            }
-            emit(&format!("{token}\n"))
-        }
-    }
 }
 
 #[cfg(test)]
@@ -387,6 +333,8 @@ mod tests {
         assert!(accepts("use", "example.com", "profiles"));
         assert!(accepts("bind", "rbac.authorization.k8s.io", "roles"));
         assert!(accepts("impersonate", "", "serviceaccounts"));
+        assert!(accepts("impersonate", "", "users"));
+        assert!(check_verbs(&["use".into()], &[(String::new(), vec!["pods".into(), "*".into()])]).is_ok());
         assert!(!accepts("use", "apps", "deployments"));
     }
 }

@@ -4,6 +4,7 @@ use anyhow::bail;
 use base64::Engine as _;
 use serde_json::{Value, json};
 use trierarch_client::ClientIdentity;
+use trierarch_session::bool_flag::BoolFlag as _;
 
 use super::Common;
 use super::sources::{self, SourceArgs};
@@ -39,6 +40,9 @@ enum Kind {
         /// Path of the PEM-encoded private key
         #[arg(long)]
         key: String,
+        /// Append a hash of the content to the name
+        #[arg(long, bool_flag(false))]
+        append_hash: bool,
         #[command(flatten)]
         common: Common,
     },
@@ -61,6 +65,9 @@ enum Kind {
         /// Path of a Docker config.json to use instead of the --docker-* flags
         #[arg(long)]
         from_file: Vec<String>,
+        /// Append a hash of the content to the name
+        #[arg(long, bool_flag(false))]
+        append_hash: bool,
         #[command(flatten)]
         common: Common,
     },
@@ -78,6 +85,19 @@ pub fn common(args: &Args) -> &Common {
 /// # Errors
 /// Returns an error if a required flag is missing, or if the data is invalid or cannot be read.
 pub fn object(args: &Args) -> anyhow::Result<Value> {
+    let mut object = without_hash(args)?;
+    let append_hash = match &args.kind {
+        Kind::Generic { sources, .. } => sources.append_hash,
+        Kind::Tls { append_hash, .. } | Kind::DockerRegistry { append_hash, .. } => *append_hash,
+    };
+
+    if append_hash {
+        super::hash::append(&mut object);
+    }
+    Ok(object)
+}
+
+fn without_hash(args: &Args) -> anyhow::Result<Value> {
     let secret = |name: &str| json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}});
     match &args.kind {
         Kind::Generic {

@@ -20,7 +20,7 @@ pub struct SourceArgs {
     /// File of KEY=VALUE lines to add (may be repeated)
     #[arg(long)]
     pub from_env_file: Vec<String>,
-    /// Append a hash of the content to the name (not supported)
+    /// Append a hash of the content to the name
     #[arg(long, bool_flag(false))]
     pub append_hash: bool,
 }
@@ -31,9 +31,6 @@ impl SourceArgs {
     /// # Errors
     /// Returns an error if a file cannot be read, or if a key is invalid or duplicated.
     pub fn read(&self, kind: &str) -> anyhow::Result<BTreeMap<String, Vec<u8>>> {
-        if self.append_hash {
-            bail!("--append-hash is not supported: use the upstream kubectl");
-        }
         if !self.from_env_file.is_empty() && (!self.from_file.is_empty() || !self.from_literal.is_empty()) {
             bail!("from-env-file cannot be combined with from-file or from-literal");
         }
@@ -54,10 +51,10 @@ impl SourceArgs {
             };
             add(key.to_owned(), value.as_bytes().to_vec())?;
         }
-        for source in &self.from_file {
+        for source in split_lists(&self.from_file) {
             let (key, path) = match source.split_once('=') {
                 Some((key, path)) => (Some(key.to_owned()), Path::new(path)),
-                None => (None, Path::new(source.as_str())),
+                None => (None, Path::new(source)),
             };
             if path.is_dir() {
                 if key.is_some() {
@@ -76,7 +73,7 @@ impl SourceArgs {
                 .unwrap_or_default();
             add(key.unwrap_or(name), read(path)?)?;
         }
-        for source in &self.from_env_file {
+        for source in split_lists(&self.from_env_file) {
             let text = trierarch_primitives::text::decode(&read(Path::new(source))?)
                 .with_context(|| format!("error reading {source}"))?;
             for (number, line) in text.lines().enumerate() {
@@ -96,6 +93,21 @@ impl SourceArgs {
         }
         Ok(data)
     }
+}
+
+/// Splits comma-separated sources, except where the comma is part of an existing path.
+fn split_lists(sources: &[String]) -> impl Iterator<Item = &str> {
+    sources.iter().flat_map(|source| {
+        let path =
+            source.split_once('=').map_or(
+                source.as_str(),
+                |(key, path)| {
+                    if key.contains(',') { source.as_str() } else { path }
+                },
+            );
+        let is_list = !Path::new(path).exists();
+        source.split(move |letter: char| is_list && letter == ',')
+    })
 }
 
 fn read(path: &Path) -> anyhow::Result<Vec<u8>> {

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use trierarch_session::bool_flag::BoolFlag as _;
 use trierarch_session::{Session, escape};
 
-use super::Common;
+use super::{Common, values};
 
 /// Arguments of `create deployment`.
 #[derive(clap::Args, Debug)]
@@ -108,9 +108,10 @@ pub async fn job(session: &Session, args: &JobArgs) -> anyhow::Result<Value> {
             "spec": {"template": pod_template(&args.name, image, &args.command, "Never")}, "status": {}}),
         ),
         (None, Some(from)) => {
-            let Some(cron) = from.strip_prefix("cronjob/").or_else(|| from.strip_prefix("cj/")) else {
+            let (kind, cron) = from.split_once('/').unwrap_or((from.as_str(), ""));
+            if session.discovery().await?.resource(kind)?.group_resource() != "cronjobs.batch" {
                 bail!("from must be an existing cronjob");
-            };
+            }
             if !args.command.is_empty() {
                 bail!("cannot specify --from and command");
             }
@@ -194,14 +195,7 @@ pub struct QuotaArgs {
 /// # Errors
 /// Returns an error if a limit is not of the form `RESOURCE=QUANTITY`.
 pub fn quota(args: &QuotaArgs) -> anyhow::Result<Value> {
-    let mut hard = serde_json::Map::new();
-    for limit in &args.hard {
-        let Some((name, value)) = limit.split_once('=') else {
-            bail!("Invalid argument syntax {limit}, expected <resource>=<value>")
-        };
-        let quantity = trierarch_api::Quantity::canonical(value).map_err(|error| anyhow::anyhow!("{error}"))?;
-        hard.insert(name.to_owned(), json!(quantity));
-    }
+    let hard = values::quantities(args.hard.iter().map(String::as_str))?;
     let mut object =
         json!({"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": args.name}, "spec": {}, "status": {}});
     if !hard.is_empty() {
@@ -293,10 +287,10 @@ pub fn budget(args: &BudgetArgs) -> anyhow::Result<Value> {
         (None, None) => bail!("one of min-available or max-unavailable must be specified"),
         _ => bail!("min-available and max-unavailable cannot be both specified"),
     };
-    let labels = crate::commands::label::parse_pairs(selector)?;
+    let selector = values::label_selector(selector)?;
     Ok(
         json!({"apiVersion": "policy/v1", "kind": "PodDisruptionBudget", "metadata": {"name": args.name},
-        "spec": {field: amount(value), "selector": {"matchLabels": labels}}, "status": {"currentHealthy": 0, "desiredHealthy": 0, "disruptionsAllowed": 0, "expectedPods": 0}}),
+        "spec": {field: amount(value), "selector": selector}, "status": {"currentHealthy": 0, "desiredHealthy": 0, "disruptionsAllowed": 0, "expectedPods": 0}}),
     )
 }
 

@@ -12,7 +12,7 @@ use crate::deletion::{DeleteArgs, Deletion};
 use crate::errors::{self, with_source};
 use crate::mutate::{self, DryRun, DryRunArgs};
 use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, ObjectSelection, Selector, Targets};
-use crate::waiting::{self, DELETION_TIMEOUT};
+use crate::waiting;
 
 /// Arguments of `delete`.
 #[derive(clap::Args, Debug)]
@@ -248,19 +248,6 @@ fn uid_of(response: &Value) -> Option<String> {
         .as_str()
         .or_else(|| response["metadata"]["uid"].as_str())
         .map(str::to_owned)
-}
-
-/// Deletes an object and waits until it no longer exists.
-///
-/// # Errors
-/// Returns an error if the server rejects a request or the wait times out.
-pub async fn delete_and_wait(session: &Session, target: &FetchedObject) -> anyhow::Result<()> {
-    let deletion = Deletion {
-        uid: target.object["metadata"]["uid"].as_str(),
-        ..Deletion::default()
-    };
-    let response = session.json(deletion.request(target)).await?;
-    waiting::until_gone(session, target, uid_of(&response).as_deref(), DELETION_TIMEOUT).await
 }
 
 #[cfg(test)]

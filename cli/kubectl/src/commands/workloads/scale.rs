@@ -2,16 +2,21 @@
 
 use anyhow::bail;
 use serde_json::{Value, json};
+use trierarch_api::Reason;
+use trierarch_api::json::{at, number};
 use trierarch_client::PatchKind;
 use trierarch_console::duration;
 use trierarch_session::Session;
 use trierarch_session::bool_flag::BoolFlag as _;
 use trierarch_session::manifest::FileArgs;
 
-use crate::mutate::{self, DryRun, DryRunArgs, Report};
+use crate::mutate::{self, DryRun, DryRunArgs, RecordArgs, Report};
 use crate::print::OutputArgs;
-use crate::select::{DEFAULT_PAGE_SIZE, ListFilter, Selector, Targets};
+use crate::select::{DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, Selector, Targets};
 use crate::{errors, waiting};
+
+/// How often the preconditions are checked again when the object changes between the check and the write.
+const CONFLICT_RETRIES: usize = 20;
 
 /// Arguments of `scale`.
 #[derive(clap::Args, Debug)]
@@ -31,6 +36,8 @@ pub struct Args {
     pub output: OutputArgs,
     #[command(flatten)]
     pub dry_run: DryRunArgs,
+    #[command(flatten)]
+    pub record: RecordArgs,
     /// Desired number of replicas
     #[arg(long, allow_negative_numbers = true)]
     pub replicas: Option<i64>,
@@ -92,35 +99,7 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
                 )
                 .into());
             }
-            let current = &target.object["spec"]["replicas"];
-            if args.current_replicas >= 0 && current.as_i64() != Some(args.current_replicas) {
-                bail!("Expected replicas to be {}, was {current}", args.current_replicas);
-            }
-            let version = target.object["metadata"]["resourceVersion"]
-                .as_str()
-                .unwrap_or_default();
-            if !args.resource_version.is_empty() && args.resource_version != version {
-                bail!(
-                    "Expected resource version to be {}, was {version}",
-                    args.resource_version
-                );
-            }
-            if dry_run != DryRun::Client {
-                let mut patch = json!({"spec": {"replicas": replicas}});
-                if args.current_replicas >= 0 || !args.resource_version.is_empty() {
-                    // Make the patch fail if the object has changed since the preconditions were checked.
-                    patch["metadata"] = json!({"resourceVersion": version});
-                }
-                let path = format!("{}/scale", target.path());
-                mutate::patch(
-                    session,
-                    &path,
-                    &mutate::query(dry_run, "", ""),
-                    PatchKind::Merge,
-                    &patch,
-                )
-                .await?;
-            }
+            set_replicas(session, &args, &target, replicas, dry_run).await?;
             if !timeout.is_zero() && dry_run == DryRun::No {
                 waiting::until(session, &target, timeout, |latest| {
                     let ready = latest
@@ -133,19 +112,25 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
                 })
                 .await?;
             }
-            anyhow::Ok(())
+
+            let mut object = target.object.clone();
+            if dry_run == DryRun::No {
+                if report.shows_objects() {
+                    object = session.get(&target.path()).await?;
+                }
+                return args.record.record(session, &target.path(), "", object).await;
+            }
+
+            // A custom resource may keep its replicas in any field.
+            if matches!(target.resource.group.as_str(), "" | "apps") {
+                object["spec"]["replicas"] = json!(replicas);
+            }
+            args.record.stamp(&mut object);
+            anyhow::Ok(object)
         }
         .await;
         match outcome {
-            Ok(()) if report.shows_objects() => {
-                let object = if dry_run == DryRun::No {
-                    session.get(&target.path()).await?
-                } else {
-                    target.object
-                };
-                report.show(&object, "scaled")?;
-            }
-            Ok(()) => report.show(&target.object, "scaled")?,
+            Ok(object) => report.show(&object, "scaled")?,
             Err(error) => {
                 failures.push(error);
                 break;
@@ -153,4 +138,49 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
         }
     }
     errors::aggregate(failures)
+}
+
+/// Writes the number of replicas to the scale subresource, if the preconditions hold.
+async fn set_replicas(
+    session: &Session,
+    args: &Args,
+    target: &FetchedObject,
+    replicas: i64,
+    dry_run: DryRun,
+) -> anyhow::Result<()> {
+    let path = format!("{}/scale", target.path());
+    let query = mutate::query(dry_run, "", "");
+    let mut patch = json!({"spec": {"replicas": replicas}});
+    let mut retries = 0;
+    loop {
+        if args.current_replicas >= 0 || !args.resource_version.is_empty() {
+            let scale = session.get(&path).await?;
+            check_preconditions(args, &scale)?;
+            patch["metadata"] = json!({"resourceVersion": scale["metadata"]["resourceVersion"]});
+        }
+        if dry_run == DryRun::Client {
+            return Ok(());
+        }
+
+        match mutate::patch(session, &path, &query, PatchKind::Merge, &patch).await {
+            Err(error) if retries < CONFLICT_RETRIES && errors::has_reason(&error, Reason::Conflict) => retries += 1,
+            outcome => return outcome.map(drop),
+        }
+    }
+}
+
+fn check_preconditions(args: &Args, scale: &Value) -> anyhow::Result<()> {
+    let current = number(&scale["spec"], "replicas");
+    if args.current_replicas >= 0 && current != args.current_replicas {
+        bail!("Expected replicas to be {}, was {current}", args.current_replicas);
+    }
+
+    let version = at(scale, "/metadata/resourceVersion");
+    if !args.resource_version.is_empty() && args.resource_version != version {
+        bail!(
+            "Expected resource version to be {}, was {version}",
+            args.resource_version
+        );
+    }
+    Ok(())
 }
