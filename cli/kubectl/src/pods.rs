@@ -10,7 +10,7 @@ use trierarch_session::manifest::FileArgs;
 use trierarch_session::path_segment::Name;
 use trierarch_session::{Session, escape};
 
-use super::select::{self, FetchedObject, ListFilter, Selector, Targets};
+use super::select::{self, FetchedObject, ListFilter, Selector};
 use super::waiting::{self, CheckOutcome};
 
 /// The annotation that names the container to use when none is specified.
@@ -37,6 +37,18 @@ pub async fn resolve_pod(session: &Session, argument: &str, timeout: Duration) -
             .await;
     }
     let owner = fetch_object(session, argument).await?;
+    pod_of(session, owner, timeout).await
+}
+
+/// Returns the object itself if it is a pod, and otherwise its most preferred pod.
+///
+/// # Errors
+/// Returns an error if the object has no selector, or if no pod appears within `timeout`.
+pub(crate) async fn pod_of(session: &Session, owner: FetchedObject, timeout: Duration) -> anyhow::Result<Value> {
+    if owner.resource.group_resource() == "pods" {
+        return Ok(owner.object);
+    }
+
     let Some(selector) = selector_of(&owner.object) else {
         bail!(
             "cannot attach to *v1.{}: selector for *v1.{} not implemented",
@@ -44,7 +56,8 @@ pub async fn resolve_pod(session: &Session, argument: &str, timeout: Duration) -
             owner.resource.kind
         );
     };
-    let path = format!("/api/v1/namespaces/{}/pods", session.namespace);
+    let namespace = owner.namespace.as_ref().unwrap_or(&session.namespace);
+    let path = format!("/api/v1/namespaces/{namespace}/pods");
     let filter = ListFilter {
         labels: Selector::labels(&selector),
         ..ListFilter::default()
@@ -100,14 +113,8 @@ pub async fn by_labels(session: &Session, selector: &str) -> anyhow::Result<Vec<
 /// # Errors
 /// Returns an error if the object does not exist or cannot be read.
 pub async fn fetch_object(session: &Session, word: &str) -> anyhow::Result<FetchedObject> {
-    let word = if word.contains('/') {
-        word.to_owned()
-    } else {
-        format!("pods/{word}")
-    };
-    let (mut found, mut failures) = Targets::new(&[word], &FileArgs::default(), &ListFilter::default())
-        .find(session)
-        .await?;
+    let (mut found, mut failures) =
+        crate::named::find(session, "pods", &[word.to_owned()], &FileArgs::default()).await?;
     match (found.pop(), failures.pop()) {
         (Some(found), _) => Ok(found),
         (None, Some(error)) => Err(error),
@@ -186,18 +193,6 @@ pub fn container_names(pod: &Value) -> Vec<String> {
         .flat_map(|part| pod["spec"][part].as_array().into_iter().flatten())
         .filter_map(|container| container["name"].as_str().map(str::to_owned))
         .collect()
-}
-
-/// Returns the container in which to run a command. A named container is returned unchecked, because the server
-/// validates it. Otherwise [`container`] selects one.
-///
-/// # Errors
-/// Returns an error if the pod has no containers.
-pub fn container_for_command(pod: &Value, named: Option<&str>, quiet: bool) -> anyhow::Result<String> {
-    match named.filter(|named| !named.is_empty()) {
-        Some(named) => Ok(named.to_owned()),
-        None => container(pod, None, quiet),
-    }
 }
 
 /// Selects the named container, else the pod's default container, else the first one. Unless `quiet` is set, prints a

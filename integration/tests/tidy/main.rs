@@ -387,6 +387,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "trierarch-history",
             "trierarch-primitives",
             "trierarch-session",
+            "trierarch-transport",
         ],
     ),
     ("node-agent/runtime/Cargo.toml", &["trierarch-primitives"]),

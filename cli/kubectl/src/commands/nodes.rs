@@ -6,21 +6,22 @@ use anyhow::bail;
 use serde_json::{Value, json};
 use trierarch_api::Reason;
 use trierarch_client::{PatchKind, Request};
-use trierarch_console::duration;
 use trierarch_console::output::{line, note};
+use trierarch_console::{clock, duration};
 use trierarch_session::Session;
 use trierarch_session::bool_flag::BoolFlag as _;
 use trierarch_session::manifest::FileArgs;
 
 use crate::deletion::Deletion;
 use crate::drain::DrainConcerns;
-use crate::mutate::{self, DryRun, DryRunArgs, Report};
+use crate::mutate::{self, DryRun, DryRunArgs, ManagerArgs, Report, ValidateArgs};
 use crate::print::OutputArgs;
 use crate::select::{self, DEFAULT_PAGE_SIZE, FetchedObject, ListFilter, Selector, Targets};
 use crate::{errors, waiting};
 
 /// The delay before retrying an eviction that a disruption budget has blocked.
 const EVICTION_RETRY_DELAY: Duration = Duration::from_secs(5);
+const NODE_TYPES: [&str; 3] = ["node", "nodes", "no"];
 const MAX_TIMEOUT: Duration = Duration::from_secs(365 * 24 * 3600);
 
 /// Arguments of `cordon` and `uncordon`.
@@ -45,14 +46,19 @@ async fn find_nodes(
     names: &[String],
     selector: Option<&str>,
     all: bool,
+    chunk: u32,
 ) -> anyhow::Result<(Vec<FetchedObject>, Vec<anyhow::Error>)> {
-    let selector = selector.and_then(Selector::labels);
     if names.is_empty() && selector.is_none() && !all {
         return Err(errors::Usage {
             verb,
             message: format!("error: USAGE: {verb} NODE [flags]"),
         }
         .into());
+    }
+
+    let selector = selector.and_then(Selector::labels);
+    if names.is_empty() && selector.is_none() && !all {
+        bail!("You must provide one or more resources by argument or filename.");
     }
     if !names.is_empty() && selector.is_some() {
         bail!("error: cannot specify both a node name and a --selector option");
@@ -61,16 +67,18 @@ async fn find_nodes(
     let filter = ListFilter {
         labels: selector,
         all,
-        chunk: DEFAULT_PAGE_SIZE,
+        chunk,
         ..ListFilter::default()
     };
-    let names = names.iter().map(|name| {
-        name.strip_prefix("node/")
-            .or_else(|| name.strip_prefix("nodes/"))
-            .unwrap_or(name)
-    });
+    let names = names.iter().map(|name| node_name(name).unwrap_or(name));
     let words: Vec<String> = ["nodes"].into_iter().chain(names).map(str::to_owned).collect();
     Targets::new(&words, &FileArgs::default(), &filter).find(session).await
+}
+
+/// Returns the name in an argument such as `node/n1`.
+fn node_name(word: &str) -> Option<&str> {
+    let (kind, name) = word.split_once('/')?;
+    NODE_TYPES.contains(&kind).then_some(name)
 }
 
 /// Cordons or uncordons nodes.
@@ -85,6 +93,7 @@ pub async fn cordon(session: &Session, args: CordonArgs, unschedulable: bool) ->
         &args.nodes,
         args.selector.as_deref(),
         false,
+        DEFAULT_PAGE_SIZE,
     )
     .await?;
     errors::aggregate(failures)?;
@@ -156,6 +165,12 @@ pub struct DrainArgs {
     /// Delete pods instead of evicting them, which bypasses PodDisruptionBudgets
     #[arg(long, bool_flag(false))]
     pub disable_eviction: bool,
+    /// Stop waiting for a pod this many seconds after its grace period has ended; 0 keeps waiting
+    #[arg(long, value_name = "SECONDS", default_value_t = 0, allow_negative_numbers = true)]
+    pub skip_wait_for_delete_timeout: i64,
+    /// Number of nodes or pods to fetch in one request; 0 fetches all at once
+    #[arg(long, default_value_t = DEFAULT_PAGE_SIZE)]
+    pub chunk_size: u32,
     #[command(flatten)]
     pub dry_run: DryRunArgs,
 }
@@ -212,7 +227,15 @@ pub async fn drain(session: &Session, args: DrainArgs) -> anyhow::Result<()> {
         Duration::ZERO => MAX_TIMEOUT,
         limit => limit,
     };
-    let (found, failures) = find_nodes(session, "drain", &args.nodes, args.selector.as_deref(), false).await?;
+    let (found, failures) = find_nodes(
+        session,
+        "drain",
+        &args.nodes,
+        args.selector.as_deref(),
+        false,
+        args.chunk_size,
+    )
+    .await?;
     errors::aggregate(failures)?;
     let mut failures = Vec::new();
     for node in &found {
@@ -248,7 +271,7 @@ async fn drain_node(session: &Session, node: &FetchedObject, args: &DrainArgs, d
     let filter = ListFilter {
         labels: args.pod_selector.as_deref().and_then(Selector::labels),
         fields: Selector::fields(&format!("spec.nodeName={}", node.name)),
-        chunk: DEFAULT_PAGE_SIZE,
+        chunk: args.chunk_size,
         ..ListFilter::default()
     };
     let mut list = select::list(session, "/api/v1/pods", &filter, None, "").await?;
@@ -263,6 +286,9 @@ async fn drain_node(session: &Session, node: &FetchedObject, args: &DrainArgs, d
     let mut groups: Vec<(bool, &'static str, Vec<String>)> = Vec::new();
     let mut to_evict = Vec::new();
     for pod in pods {
+        if remaining_wait(&pod, args.skip_wait_for_delete_timeout, clock::now()) == Some(Duration::ZERO) {
+            continue;
+        }
         let (blocks_drain, text) = match drain_action(&pod, args) {
             DrainAction::Skip => continue,
             DrainAction::Evict => {
@@ -314,7 +340,16 @@ async fn drain_node(session: &Session, node: &FetchedObject, args: &DrainArgs, d
         return Ok(());
     }
     for (target, uid) in waiting_for {
-        waiting::until_gone(session, &target, Some(&uid), MAX_TIMEOUT).await?;
+        if !Box::pin(await_deletion(
+            session,
+            &target,
+            &uid,
+            args.skip_wait_for_delete_timeout,
+        ))
+        .await?
+        {
+            continue;
+        }
         line(format!(
             "pod/{} {}",
             target.name,
@@ -322,6 +357,30 @@ async fn drain_node(session: &Session, node: &FetchedObject, args: &DrainArgs, d
         ))?;
     }
     Ok(())
+}
+
+/// Returns how much longer a terminating pod is awaited, or `None` if there is no limit.
+fn remaining_wait(pod: &Value, limit_seconds: i64, now: jiff::Timestamp) -> Option<Duration> {
+    let due: jiff::Timestamp = pod["metadata"]["deletionTimestamp"].as_str()?.parse().ok()?;
+    let seconds = (due.as_second() - now.as_second()).saturating_add(limit_seconds);
+    (limit_seconds > 0).then(|| Duration::from_secs(seconds.max(0).unsigned_abs()))
+}
+
+/// Returns whether the pod disappeared within the limit of `--skip-wait-for-delete-timeout`.
+async fn await_deletion(session: &Session, pod: &FetchedObject, uid: &str, limit_seconds: i64) -> anyhow::Result<bool> {
+    let mut remaining = None;
+    if limit_seconds > 0 {
+        match session.get(&pod.path()).await {
+            Err(error) if errors::has_reason(&error, Reason::NotFound) => return Ok(true),
+            outcome => remaining = remaining_wait(&outcome?, limit_seconds, clock::now()),
+        }
+    }
+
+    let gone = Box::pin(waiting::until_gone(session, pod, Some(uid), MAX_TIMEOUT));
+    match tokio::time::timeout(remaining.unwrap_or(MAX_TIMEOUT), gone).await {
+        Ok(outcome) => outcome.map(|()| true),
+        Err(_elapsed) => Ok(false),
+    }
 }
 
 async fn evict_or_delete(
@@ -378,6 +437,10 @@ pub struct TaintArgs {
     pub output: OutputArgs,
     #[command(flatten)]
     pub dry_run: DryRunArgs,
+    #[command(flatten)]
+    pub manager: ManagerArgs,
+    #[command(flatten)]
+    pub validate: ValidateArgs,
     /// Allow existing taints to be overwritten
     #[arg(long, bool_flag(false))]
     pub overwrite: bool,
@@ -505,7 +568,7 @@ fn apply_changes(
     }
     Ok((
         taints,
-        if set && removed {
+        if overwrite || (set && removed) {
             "modified"
         } else if removed {
             "untainted"
@@ -522,17 +585,25 @@ fn apply_changes(
 pub async fn taint(session: &Session, args: TaintArgs) -> anyhow::Result<()> {
     let dry_run = args.dry_run.parse()?;
     let report = Report::new(&args.output, dry_run)?;
+    let query = mutate::query(dry_run, args.manager.or("kubectl-taint"), args.validate.parse()?);
     let Some((kind, rest)) = args.words.split_first() else {
         bail!("at least one taint update is required")
     };
-    if !["node", "nodes", "no"].contains(&kind.as_str()) {
-        bail!("invalid resource type {kind}, only node types are supported");
-    }
+    let rest = if node_name(kind).is_some() {
+        args.words.as_slice()
+    } else if NODE_TYPES.contains(&kind.as_str()) {
+        rest
+    } else {
+        bail!("invalid resource type {kind}, only node types are supported")
+    };
     let first = rest
         .iter()
         .position(|word| word.contains([':', '=']) || word.ends_with('-'))
         .unwrap_or(rest.len());
     let (names, words) = rest.split_at(first);
+    if node_name(kind).is_some() && names.iter().any(|name| node_name(name).is_none()) {
+        bail!("write either node NAME... or node/NAME for each node");
+    }
     if words.is_empty() {
         bail!("at least one taint update is required");
     }
@@ -544,7 +615,15 @@ pub async fn taint(session: &Session, args: TaintArgs) -> anyhow::Result<()> {
         .map(|word| parse_change(word))
         .collect::<anyhow::Result<_>>()?;
     check_conflicts(&changes)?;
-    let (found, mut failures) = find_nodes(session, "taint", names, args.selector.as_deref(), args.all).await?;
+    let (found, mut failures) = find_nodes(
+        session,
+        "taint",
+        names,
+        args.selector.as_deref(),
+        args.all,
+        DEFAULT_PAGE_SIZE,
+    )
+    .await?;
     for node in found {
         let present = node.object["spec"]["taints"].as_array().cloned().unwrap_or_default();
         let outcome = async {
@@ -556,7 +635,7 @@ pub async fn taint(session: &Session, args: TaintArgs) -> anyhow::Result<()> {
                 let patch =
                     json!({"metadata": {"resourceVersion": node.object["metadata"]["resourceVersion"]}, "spec": {"taints": taints}});
                 object =
-                    mutate::patch(session, &node.path(), &mutate::query(dry_run, "kubectl-taint", ""), PatchKind::Merge, &patch).await?;
+                    mutate::patch(session, &node.path(), &query, PatchKind::Merge, &patch).await?;
             }
             anyhow::Ok((object, operation))
         }
@@ -572,6 +651,15 @@ pub async fn taint(session: &Session, args: TaintArgs) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_overdue_pod_is_not_awaited() {
+        let pod = json!({"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}});
+        let now = "2026-01-01T00:00:10Z".parse().unwrap();
+        let waits = [0, 5, 30].map(|limit| remaining_wait(&pod, limit, now).map(|wait| wait.as_secs()));
+
+        assert_eq!(waits, [None, Some(0), Some(20)]);
+    }
 
     #[test]
     fn taints_are_set_and_removed() {

@@ -1,13 +1,22 @@
 //! `exec` and `attach`: run an additional process in a container, or attach to its main process.
 
-use anyhow::bail;
+use anyhow::{Context as _, bail, ensure};
+use serde_json::Value;
+use trierarch_api::json::at;
+use trierarch_client::Request;
+use trierarch_console::exit::Exit;
 use trierarch_console::output::note;
 use trierarch_console::{duration, terminal};
-use trierarch_session::Session;
 use trierarch_session::bool_flag::BoolFlag as _;
+use trierarch_session::manifest::FileArgs;
+use trierarch_session::{Session, escape};
 
-use crate::pods;
-use crate::remote::{self, RemoteRequest};
+use super::detach::{DEFAULT_KEYS, DetachKeys};
+use crate::remote::{self, RemoteRequest, Sink, StdioSink};
+use crate::{errors, named, pods};
+
+const NO_TERMINAL: &str = "Unable to use a TTY - input is not a terminal or the right kind of file";
+const PROMPT_HINT: &str = "If you don't see a command prompt, try pressing enter.";
 
 /// Arguments of `exec`.
 #[derive(clap::Args, Debug)]
@@ -21,6 +30,9 @@ pub struct Args {
     /// Pod to run the command in: POD or TYPE/NAME
     #[arg(value_name = "POD")]
     pub pod: Vec<String>,
+    /// Manifest of the pod or workload, instead of its name
+    #[arg(short, long, value_name = "FILE")]
+    pub filename: Vec<String>,
     #[command(flatten)]
     pub stream: StreamArgs,
     /// Command to run, with its arguments
@@ -55,9 +67,12 @@ Examples:
   kubectl attach web-1                  stream the container's new output
   kubectl attach -it shell-1            attach to the container's terminal")]
 pub struct AttachArgs {
-    /// Pod to attach to: POD or TYPE/NAME
+    /// Pod to attach to: POD, TYPE/NAME or TYPE NAME
     #[arg(value_name = "POD")]
-    pub pod: Option<String>,
+    pub pod: Vec<String>,
+    /// Comma-separated keys that end a terminal session and leave the process running
+    #[arg(long, value_name = "KEYS", default_value = DEFAULT_KEYS)]
+    pub detach_keys: String,
     #[command(flatten)]
     pub stream: StreamArgs,
 }
@@ -68,9 +83,10 @@ pub struct AttachArgs {
 /// Returns [`trierarch_console::exit::Exit`] with the command's exit code if the command fails. Other errors are worded
 /// as in kubectl.
 pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
-    let Some(word) = args.pod.first() else {
-        bail!("pod, type/name or --filename must be specified")
-    };
+    ensure!(
+        !args.pod.is_empty() || !args.filename.is_empty(),
+        "pod, type/name or --filename must be specified"
+    );
     if args.command.is_empty() {
         if args.pod.len() > 1 {
             bail!(
@@ -79,7 +95,9 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
         }
         bail!("you must specify at least one command for the container");
     }
-    let request = build_request(session, word, &args.stream, "exec").await?;
+
+    let pod = Box::pin(find_pod(session, &args)).await?;
+    let request = build_request(&pod, &args.stream, "exec")?;
     remote::interactive(
         session,
         &RemoteRequest {
@@ -90,45 +108,141 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     .await
 }
 
+async fn find_pod(session: &Session, args: &Args) -> anyhow::Result<Value> {
+    let timeout = duration::parse(&args.stream.pod_running_timeout)?;
+    if let Some(word) = args.pod.first().filter(|_| args.filename.is_empty()) {
+        return pods::resolve_pod(session, word, timeout).await;
+    }
+
+    let files = FileArgs {
+        filename: args.filename.clone(),
+        ..FileArgs::default()
+    };
+    let (mut found, failures) = named::find(session, "pods", &args.pod, &files).await?;
+    ensure!(
+        found.len() + failures.len() <= 1,
+        "cannot exec into multiple objects at a time"
+    );
+    errors::aggregate(failures)?;
+
+    pods::pod_of(session, found.pop().context("the file contains no object")?, timeout).await
+}
+
 /// Attaches to the main process of a container.
 ///
 /// # Errors
 /// Returns an error, worded as in kubectl, if the pod or container is not available or the connection fails.
 pub async fn attach(session: &Session, args: AttachArgs) -> anyhow::Result<()> {
-    let Some(word) = &args.pod else {
-        bail!("at least 1 argument is required for attach")
-    };
-    let request = build_request(session, word, &args.stream, "attach").await?;
+    ensure!(!args.pod.is_empty(), "at least 1 argument is required for attach");
+    ensure!(args.pod.len() <= 2, "expected POD, TYPE/NAME, or TYPE NAME");
+    let keys = DetachKeys::parse(&args.detach_keys)?;
+    let timeout = duration::parse(&args.stream.pod_running_timeout)?;
+
+    let pod = pods::resolve_pod(session, &args.pod.join("/"), timeout).await?;
+    let request = build_request(&pod, &args.stream, "attach")?;
     if !args.stream.quiet && args.stream.stdin && args.stream.tty {
-        note("If you don't see a command prompt, try pressing enter.");
+        note(PROMPT_HINT);
     }
-    remote::interactive(session, &request).await
+    keys.attach(session, &request, &mut StdioSink).await
 }
 
-async fn build_request(
+/// A sink that writes a container's output to the user's standard streams, including the output from before attaching.
+struct FromStartSink {
+    /// The container's log from before attaching.
+    early_output: Vec<u8>,
+    /// The number of bytes printed so far, which is the log offset to resume from if attaching fails.
+    shown_bytes: usize,
+}
+
+impl Sink for FromStartSink {
+    fn stdout(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+        self.shown_bytes += bytes.len();
+        StdioSink.stdout(bytes)
+    }
+
+    fn stderr(&mut self, bytes: &[u8]) -> anyhow::Result<()> {
+        self.shown_bytes += bytes.len();
+        StdioSink.stderr(bytes)
+    }
+
+    fn earlier(&self) -> Option<Vec<u8>> {
+        Some(self.early_output.clone())
+    }
+}
+
+/// Attaches to a new container without losing its first output. Prints its log instead if it has already exited.
+///
+/// # Errors
+/// Returns [`Exit`] if the server reports an exit code, or an error if the log is needed and cannot be read.
+pub(crate) async fn attach_from_start(
     session: &Session,
-    pod_argument: &str,
-    args: &StreamArgs,
-    verb: &'static str,
-) -> anyhow::Result<RemoteRequest> {
-    let pod = pods::resolve_pod(session, pod_argument, duration::parse(&args.pod_running_timeout)?).await?;
+    request: &RemoteRequest,
+    is_running: bool,
+    quiet: bool,
+) -> anyhow::Result<()> {
+    let log = Request::get(format!(
+        "/api/v1/namespaces/{}/pods/{}/log?container={}",
+        escape(&request.namespace),
+        escape(&request.pod),
+        escape(&request.container)
+    ));
+    // A user who may attach does not necessarily have permission to read logs.
+    let early_output = match session.send(log.clone()).await {
+        Err(error) if is_running => {
+            note(format!("warning: couldn't fetch pre-attach logs: {error:#}"));
+            Vec::new()
+        }
+        response => response?.body.to_vec(),
+    };
+    if !is_running {
+        return StdioSink.stdout(&early_output);
+    }
+
+    if request.tty && request.stdin && !quiet {
+        note(if terminal::is_terminal() {
+            PROMPT_HINT
+        } else {
+            NO_TERMINAL
+        });
+    }
+    let mut output = FromStartSink {
+        early_output,
+        shown_bytes: 0,
+    };
+    let error = match DetachKeys::parse(DEFAULT_KEYS)?
+        .attach(session, request, &mut output)
+        .await
+    {
+        Err(error) if !error.is::<Exit>() => error,
+        outcome => return outcome,
+    };
+
+    note(format!(
+        "warning: couldn't attach to pod/{}, falling back to streaming logs: {error:#}",
+        request.pod
+    ));
+    let full_log = session.send(log).await?.body;
+    StdioSink.stdout(full_log.get(output.shown_bytes..).unwrap_or_default())
+}
+
+fn build_request(pod: &Value, args: &StreamArgs, verb: &'static str) -> anyhow::Result<RemoteRequest> {
     let name = pod["metadata"]["name"].as_str().unwrap_or_default().to_owned();
-    pods::refuse_completed(&pod, if verb == "exec" { "exec into" } else { "attach" })?;
+    pods::refuse_completed(pod, if verb == "exec" { "exec into" } else { "attach" })?;
     let mut tty = args.tty;
     if tty && !args.stdin {
         tty = false;
     }
     if tty && !terminal::is_terminal() {
         if !args.quiet {
-            note("Unable to use a TTY - input is not a terminal or the right kind of file");
+            note(NO_TERMINAL);
         }
         tty = false;
     }
-    let container = pods::container_for_command(&pod, args.container.as_deref(), args.quiet)?;
+    let container = pods::container(pod, args.container.as_deref(), args.quiet)?;
     let mut request = RemoteRequest {
         verb,
         pod: name,
-        namespace: session.namespace.clone(),
+        namespace: at(pod, "/metadata/namespace").to_owned(),
         container: container.clone(),
         command: Vec::new(),
         stdin: args.stdin,

@@ -39,7 +39,7 @@ pub struct Args {
     /// Print the logs of all containers in the pod
     #[arg(long, bool_flag(false))]
     pub all_containers: bool,
-    /// Print the logs of all pods of the workload
+    /// Print the logs of all pods of the workload; implies --prefix
     #[arg(long, bool_flag(false))]
     pub all_pods: bool,
     /// Print the log from before the container's last restart
@@ -204,7 +204,7 @@ pub async fn run(session: &Session, mut args: Args) -> anyhow::Result<()> {
                 escape(name),
                 args.query(&container)?
             );
-            let prefix = if args.prefix {
+            let prefix = if args.prefix || args.all_pods {
                 escaped(&format!("[pod/{name}/{container}] ")).into_owned()
             } else {
                 String::new()

@@ -1,15 +1,17 @@
-//! `auth can-i` and `auth whoami`: show the current user's permissions and identity.
+//! `auth`: shows the current user's permissions and identity, and dispatches `auth reconcile`.
 
 use anyhow::bail;
 use serde_json::{Value, json};
 use trierarch_client::Request;
 use trierarch_console::exit::Exit;
 use trierarch_console::output::{emit, line, note};
-use trierarch_console::{json as json_text, tabs};
+use trierarch_console::tabs;
 use trierarch_session::Session;
 use trierarch_session::bool_flag::BoolFlag as _;
 
-use crate::print::yaml;
+use crate::commands::access::reconcile;
+use crate::mutate::{DryRun, Report};
+use crate::print::OutputArgs;
 
 /// Arguments of `auth`.
 #[derive(clap::Args, Debug)]
@@ -18,6 +20,7 @@ Examples:
   kubectl auth can-i delete pods                         print yes or no, and set the exit code
   kubectl auth can-i get pods/log --as=system:serviceaccount:shop:web
   kubectl auth can-i --list -n shop
+  kubectl auth reconcile -f roles.yaml
   kubectl auth whoami")]
 pub struct Args {
     #[command(subcommand)]
@@ -47,17 +50,9 @@ enum Action {
         no_headers: bool,
     },
     /// Print the user that the server authenticates you as
-    Whoami {
-        /// Output format: json or yaml [default: a table]
-        #[arg(short, long)]
-        output: Option<String>,
-    },
-    /// Not supported: use apply or the real kubectl
-    #[command(hide = true)]
-    Reconcile {
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
-        words: Vec<String>,
-    },
+    Whoami(OutputArgs),
+    /// Create roles and bindings from files, or add the rules and subjects that they lack
+    Reconcile(reconcile::Args),
 }
 
 /// Runs `kubectl auth`.
@@ -89,10 +84,8 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
             let allowed = check_access(session, &words, &subresource, all_namespaces, quiet).await?;
             if allowed { Ok(()) } else { Err(Exit(1).into()) }
         }
-        Action::Whoami { output } => whoami(session, output.as_deref()).await,
-        Action::Reconcile { .. } => {
-            bail!("this kubectl does not support auth reconcile: use kubectl apply, or the real kubectl")
-        }
+        Action::Whoami(output) => whoami(session, &output).await,
+        Action::Reconcile(args) => Box::pin(reconcile::run(session, args)).await,
     }
 }
 
@@ -129,13 +122,15 @@ async fn check_access(
         } else {
             match discovery.resource(word) {
                 Ok(found) => (found.group.clone(), found.plural.clone(), found.namespaced),
+                // These exist only in rules for impersonation.
+                Err(_none) if matches!(word, "users" | "groups") => (String::new(), word.to_owned(), true),
                 Err(_none) => {
                     note(format!("Warning: the server doesn't have a resource type '{word}'\n"));
                     (String::new(), word.to_owned(), true)
                 }
             }
         };
-        if !namespaced && !quiet {
+        if !namespaced && !quiet && !all_namespaces {
             let group_suffix = if group.is_empty() {
                 String::new()
             } else {
@@ -220,7 +215,8 @@ fn rules_table(status: &Value, no_headers: bool) -> String {
     tabs::align(&text, 6, 3)
 }
 
-async fn whoami(session: &Session, output: Option<&str>) -> anyhow::Result<()> {
+async fn whoami(session: &Session, output: &OutputArgs) -> anyhow::Result<()> {
+    let report = Report::new(output, DryRun::No)?;
     let review = json!({"apiVersion": "authentication.k8s.io/v1", "kind": "SelfSubjectReview"});
     let response = session
         .json(Request::json(
@@ -229,14 +225,14 @@ async fn whoami(session: &Session, output: Option<&str>) -> anyhow::Result<()> {
             &review,
         ))
         .await?;
-    match output {
-        Some("json") => return emit(&json_text::pretty(&response)),
-        Some("yaml") => return emit(&yaml::text(&response)),
-        Some(other) => {
-            bail!("unable to match a printer suitable for the output format {other:?}, allowed formats are: json,yaml")
-        }
-        None => {}
+    if report.shows_objects() {
+        return report.show(&response, "");
     }
+    anyhow::ensure!(
+        output.output.as_deref() != Some("name"),
+        "a SelfSubjectReview has no name: use another output format"
+    );
+
     let user = &response["status"]["userInfo"];
     let list = |value: &Value| {
         value

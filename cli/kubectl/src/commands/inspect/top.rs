@@ -1,12 +1,12 @@
 //! `kubectl top`: shows the CPU and memory usage of nodes and pods.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use anyhow::{Context as _, bail};
 use serde_json::{Value, json};
 use trierarch_api::Quantity;
-use trierarch_api::json::{at, items, str_field};
+use trierarch_api::json::{at, items, push, str_field};
 use trierarch_console::output::{emit, note};
 use trierarch_session::bool_flag::BoolFlag as _;
 use trierarch_session::{Session, escape};
@@ -24,7 +24,13 @@ pub struct Args {
 enum Subject {
     /// Show the usage of nodes
     #[command(aliases = ["nodes", "no"])]
-    Node(Options),
+    Node {
+        #[command(flatten)]
+        options: Options,
+        /// Show percentages of each node's capacity instead of its allocatable resources
+        #[arg(long, bool_flag(false))]
+        show_capacity: bool,
+    },
     /// Show the usage of pods
     #[command(aliases = ["pods", "po"])]
     Pod {
@@ -36,6 +42,12 @@ enum Subject {
         /// Show each container separately
         #[arg(long, bool_flag(false))]
         containers: bool,
+        /// Field selector for the pods, such as spec.nodeName=n1
+        #[arg(long)]
+        field_selector: Option<String>,
+        /// Add a line with the total usage
+        #[arg(long, bool_flag(false))]
+        sum: bool,
     },
 }
 
@@ -52,6 +64,12 @@ struct Options {
     /// Do not print the header
     #[arg(long, bool_flag(false))]
     no_headers: bool,
+    /// Also show the usage of swap space
+    #[arg(long, bool_flag(false))]
+    show_swap: bool,
+    /// Has no effect: metrics are always requested as JSON
+    #[arg(long = "use-protocol-buffers", bool_flag(true))]
+    _use_protocol_buffers: bool,
 }
 
 /// Prints the usage that the resource metrics API reports.
@@ -59,7 +77,7 @@ struct Options {
 /// # Errors
 /// Returns an error if the flags conflict, the cluster lacks that API, or a request fails.
 pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
-    let (Subject::Node(options) | Subject::Pod { options, .. }) = &args.subject;
+    let (Subject::Node { options, .. } | Subject::Pod { options, .. }) = &args.subject;
     if !matches!(options.sort_by.as_deref(), None | Some("cpu" | "memory")) {
         bail!("--sort-by accepts only cpu or memory");
     }
@@ -75,6 +93,8 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     let Subject::Pod {
         all_namespaces,
         containers,
+        sum,
+        ref field_selector,
         ..
     } = args.subject
     else {
@@ -84,7 +104,14 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
         if printer::items(&metrics).is_empty() {
             bail!("metrics not available yet");
         }
-        return emit(&options.print(&node_table(&nodes, &metrics, options), false));
+        let of_capacity = matches!(
+            args.subject,
+            Subject::Node {
+                show_capacity: true,
+                ..
+            }
+        );
+        return emit(&options.print(&node_table(&nodes, &metrics, of_capacity, options), false));
     };
     let (path, place) = if all_namespaces {
         (options.path("pods"), String::new())
@@ -95,17 +122,65 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
             format!(" in {namespace} namespace."),
         )
     };
-    let metrics = session.get(&format!("{metrics_api}/{path}")).await?;
+    let mut metrics = session.get(&format!("{metrics_api}/{path}")).await?;
+    let mut pods_path = format!("/api/v1/{path}");
+    if let Some(fields) = field_selector.as_deref().filter(|fields| !fields.is_empty()) {
+        anyhow::ensure!(options.name.is_none(), "only one of NAME or selector can be provided");
+        let separator = if path.contains('?') { '&' } else { '?' };
+        pods_path = format!("{pods_path}{separator}fieldSelector={}", escape(fields));
+        retain_pods(&mut metrics, &session.get(&pods_path).await?);
+    }
+
     if printer::items(&metrics).is_empty() {
-        if !printer::items(&session.get(&format!("/api/v1/{path}")).await?).is_empty() {
+        if !printer::items(&session.get(&pods_path).await?).is_empty() {
             bail!("metrics not available yet");
         }
         note(format!("No resources found{place}"));
     }
-    emit(&options.print(&pod_table(&metrics, containers, options), all_namespaces))
+
+    let mut table = pod_table(&metrics, containers, options);
+    if sum && !printer::items(&metrics).is_empty() {
+        add_total(&mut table, &metrics, options);
+    }
+    emit(&options.print(&table, all_namespaces))
+}
+
+/// Keeps only the metrics of the listed pods. The metrics API itself cannot select by the fields of a pod.
+fn retain_pods(metrics: &mut Value, pods: &Value) {
+    let key = |item: &Value| format!("{}/{}", at(item, "/metadata/namespace"), at(item, "/metadata/name"));
+    let selected: HashSet<String> = items(pods, "items").map(key).collect();
+    if let Some(list) = metrics["items"].as_array_mut() {
+        list.retain(|item| selected.contains(&key(item)));
+    }
+}
+
+fn add_total(table: &mut Value, metrics: &Value, options: &Options) {
+    let containers: Vec<&Value> = printer::items(metrics)
+        .into_iter()
+        .flat_map(|pod| items(pod, "containers"))
+        .collect();
+    let all = json!({"containers": containers});
+
+    let mut rule = vec![String::new(); items(table, "columnDefinitions").count() - options.resources().len()];
+    let mut total = rule.clone();
+    for resource in options.resources() {
+        rule.push("________".to_owned());
+        total.push(usage_cell(&all, resource));
+    }
+    for cells in [rule, total] {
+        push(table, "rows", json!({"cells": cells}));
+    }
 }
 
 impl Options {
+    fn resources(&self) -> &'static [&'static str] {
+        if self.show_swap {
+            &["cpu", "memory", "swap"]
+        } else {
+            &["cpu", "memory"]
+        }
+    }
+
     fn path(&self, collection: &str) -> String {
         match (&self.name, &self.selector) {
             (Some(name), _) => format!("{collection}/{}", escape(name)),
@@ -154,7 +229,21 @@ fn table(columns: &[&str], rows: &[Value]) -> Value {
     json!({"columnDefinitions": columns, "rows": rows})
 }
 
-fn node_table(nodes: &Value, metrics: &Value, options: &Options) -> Value {
+/// Returns how much of a resource a node has, in the unit of [`usage`].
+fn available(node: &Value, resource: &str, of_capacity: bool) -> Option<i64> {
+    if resource == "swap" {
+        return Some(
+            node["status"]["nodeInfo"]["swap"]["capacity"]
+                .as_i64()?
+                .saturating_mul(1000),
+        );
+    }
+
+    let field = if of_capacity { "capacity" } else { "allocatable" };
+    Some(quantity(&node["status"][field], resource).map_or(0, Quantity::millis))
+}
+
+fn node_table(nodes: &Value, metrics: &Value, of_capacity: bool, options: &Options) -> Value {
     let by_name: HashMap<&str, &Value> = printer::items(metrics)
         .into_iter()
         .map(|item| (at(item, "/metadata/name"), item))
@@ -169,23 +258,26 @@ fn node_table(nodes: &Value, metrics: &Value, options: &Options) -> Value {
     });
     let row = |node: &Value| {
         let mut cells = vec![at(node, "/metadata/name").to_owned()];
-        for resource in ["cpu", "memory"] {
-            let allocatable = quantity(&node["status"]["allocatable"], resource).map_or(0, Quantity::millis);
-            let percent = |item| {
-                usage(item, resource)
-                    .saturating_mul(100)
-                    .checked_div(allocatable)
-                    .unwrap_or(0)
-            };
-            cells.extend(match metrics_of(node) {
-                Some(item) => [usage_cell(item, resource), format!("{}%", percent(item))],
+        for resource in options.resources() {
+            cells.extend(match metrics_of(node).zip(available(node, resource, of_capacity)) {
+                Some((item, total)) => {
+                    let percent = usage(item, resource)
+                        .saturating_mul(100)
+                        .checked_div(total)
+                        .unwrap_or(0);
+                    [usage_cell(item, resource), format!("{percent}%")]
+                }
                 None => ["<unknown>"; 2].map(str::to_owned),
             });
         }
         json!({"cells": cells})
     };
     let rows: Vec<Value> = nodes.into_iter().map(row).collect();
-    table(&["NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)"], &rows)
+    let mut columns = vec!["NAME", "CPU(cores)", "CPU(%)", "MEMORY(bytes)", "MEMORY(%)"];
+    if options.show_swap {
+        columns.extend(["SWAP(bytes)", "SWAP(%)"]);
+    }
+    table(&columns, &rows)
 }
 
 fn pod_table(metrics: &Value, by_container: bool, options: &Options) -> Value {
@@ -208,11 +300,12 @@ fn pod_table(metrics: &Value, by_container: bool, options: &Options) -> Value {
         for part in parts {
             let mut cells = vec![at(pod, "/metadata/name").to_owned()];
             cells.extend(by_container.then(|| str_field(part, "name").to_owned()));
-            cells.extend(["cpu", "memory"].map(|resource| usage_cell(part, resource)));
+            cells.extend(options.resources().iter().map(|resource| usage_cell(part, resource)));
             rows.push(json!({"cells": cells, "object": {"metadata": pod["metadata"]}}));
         }
     }
-    let columns = ["POD", "NAME", "CPU(cores)", "MEMORY(bytes)"];
+    let mut columns = vec!["POD", "NAME", "CPU(cores)", "MEMORY(bytes)"];
+    columns.extend(options.show_swap.then_some("SWAP(bytes)"));
     table(if by_container { &columns } else { &columns[1..] }, &rows)
 }
 
@@ -245,6 +338,10 @@ mod tests {
             lines(&pod_table(&metrics, true, &Options::default()))[1..],
             ["a x 2m 1Mi", "b x 2m 1Mi", "b y 2m 1Mi"]
         );
+
+        let mut table = pod_table(&metrics, false, &by_cpu);
+        add_total(&mut table, &metrics, &by_cpu);
+        assert_eq!(lines(&table)[3..], ["________ ________", "4m 4Mi"]);
     }
 
     #[test]
@@ -253,7 +350,7 @@ mod tests {
         let nodes = printer::list_of(vec![node("a"), node("b")]);
         let metrics = json!({"metadata": {"name": "b"}, "usage": {"cpu": "500m", "memory": "512Mi"}});
         assert_eq!(
-            lines(&node_table(&nodes, &metrics, &Options::default()))[1..],
+            lines(&node_table(&nodes, &metrics, false, &Options::default()))[1..],
             ["b 500m 25% 512Mi 50%", "a <unknown> <unknown> <unknown> <unknown>"]
         );
     }

@@ -12,7 +12,7 @@ use trierarch_session::bool_flag::BoolFlag as _;
 use trierarch_session::manifest::FileArgs;
 
 use crate::errors;
-use crate::mutate::{DryRun, Report};
+use crate::mutate::{DryRun, LocalArgs, Report};
 use crate::print::OutputArgs;
 use crate::select::{self, DEFAULT_PAGE_SIZE, ListFilter, Selector, Targets};
 use crate::waiting::{self, CheckOutcome};
@@ -38,6 +38,8 @@ pub struct Args {
     pub files: FileArgs,
     #[command(flatten)]
     pub output: OutputArgs,
+    #[command(flatten)]
+    pub local: LocalArgs,
     /// Condition to wait for: delete, create, condition=NAME[=VALUE], or jsonpath='{PATH}'[=VALUE] (may be repeated, to
     /// wait for each in turn)
     #[arg(long = "for", value_name = "WHAT")]
@@ -85,19 +87,11 @@ impl Condition {
             });
         }
         if let Some(rest) = text.strip_prefix("jsonpath=") {
-            // The value follows the closing brace, because a filter inside the braces may contain `==`.
-            let end = rest
-                .rfind('}')
-                .map_or(rest.find('=').unwrap_or(rest.len()), |at| at + 1);
-            let (path, after) = rest.split_at(end);
+            let (path, after) = rest.split_at(path_length(rest));
             // Strip any quotes that the shell did not remove.
-            let value = match after.trim_start_matches(['\'', '"']).strip_prefix('=') {
+            let value = match after.strip_prefix('=') {
                 Some("") => bail!("jsonpath wait value cannot be empty"),
-                Some(value) => Some(value.trim_matches(['\'', '"']).to_owned()),
-                None if after.trim_matches(['\'', '"']).is_empty() => None,
-                None => bail!(
-                    "jsonpath wait format must be --for=jsonpath='{{.status.readyReplicas}}'=3 or --for=jsonpath='{{.status.readyReplicas}}'"
-                ),
+                value => value.map(|value| value.trim_matches(['\'', '"']).to_owned()),
             };
             return Ok(Self::Path {
                 path: JsonPath::parse(&jsonpath::relaxed(path.trim_matches('\''))?)?,
@@ -131,6 +125,20 @@ impl Condition {
         };
         Ok(if met { CheckOutcome::Done } else { CheckOutcome::Wait })
     }
+}
+
+/// Returns the position of the equals sign before the value. One inside braces or a filter belongs to the path.
+fn path_length(text: &str) -> usize {
+    let mut depth = 0_usize;
+    let end = text.find(|letter: char| {
+        match letter {
+            '{' | '[' => depth += 1,
+            '}' | ']' => depth = depth.saturating_sub(1),
+            _ => {}
+        }
+        letter == '=' && depth == 0
+    });
+    end.unwrap_or(text.len())
 }
 
 /// Returns whether the status condition `name` has `value`. A condition observed for an older generation does not
@@ -194,9 +202,17 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
         all: args.all,
         chunk: DEFAULT_PAGE_SIZE,
     };
-    let wanted = Targets::new(&args.what, &args.files, &filter).resolve(session).await?;
+    let targets = Targets::new(&args.what, &args.files, &filter).local(args.local.local);
+    let wanted = if args.local.local {
+        None
+    } else {
+        Some(Box::pin(targets.resolve(session)).await?)
+    };
     let found = loop {
-        let (found, failures) = select::fetch(session, wanted.clone(), &filter).await;
+        let (found, failures) = match &wanted {
+            Some(wanted) => select::fetch(session, wanted.clone(), &filter).await,
+            None => Box::pin(targets.find(session)).await?,
+        };
         let missing = failures.iter().all(|error| errors::has_reason(error, Reason::NotFound));
         if awaits_creation && missing && (found.is_empty() || !failures.is_empty()) {
             if start.elapsed() >= timeout {
@@ -273,6 +289,10 @@ mod tests {
         );
         assert!(met(
             "jsonpath={.status.conditions[?(@.type==\"Ready\")].status}=True",
+            &pod
+        ));
+        assert!(met(
+            "jsonpath=status.conditions[?(@.type==\"Ready\")].status=True",
             &pod
         ));
         assert!(met("create", &pod) && !met("delete", &pod));

@@ -107,7 +107,7 @@ async fn build_exec_request(
         ))
         .await?;
     pods::refuse_completed(&object, "exec into")?;
-    let container = pods::container_for_command(&object, args.container.as_deref(), false)?;
+    let container = pods::container(&object, args.container.as_deref(), false)?;
     Ok(RemoteRequest {
         verb: "exec",
         pod: pod.to_owned(),
