@@ -7,18 +7,18 @@ use trierarch_session::Session;
 
 use crate::remote::{self, RemoteRequest, Sink};
 
-pub(super) const DEFAULT_KEYS: &str = "ctrl-p,ctrl-q";
+pub(crate) const DEFAULT_KEYS: &str = "ctrl-p,ctrl-q";
 const BUFFER_BYTES: usize = 4096;
 
 /// Finds the sequence in the user's input.
-pub(super) struct DetachKeys {
+pub(crate) struct DetachKeys {
     sequence: Vec<u8>,
     /// The input that is withheld, because it may be the start of the sequence.
     pending: Vec<u8>,
 }
 
 impl DetachKeys {
-    pub(super) fn parse(text: &str) -> anyhow::Result<Self> {
+    pub(crate) fn parse(text: &str) -> anyhow::Result<Self> {
         let mut sequence = Vec::new();
         for key in trierarch_api::json::or(text, DEFAULT_KEYS).split(',') {
             sequence.push(match (key.as_bytes(), key.strip_prefix("ctrl-").map(str::as_bytes)) {

@@ -11,7 +11,7 @@ use trierarch_session::bool_flag::BoolFlag as _;
 use trierarch_session::manifest::FileArgs;
 use trierarch_session::{Session, escape};
 
-use super::detach::{DEFAULT_KEYS, DetachKeys};
+pub(crate) use super::detach::{DEFAULT_KEYS, DetachKeys};
 use crate::remote::{self, RemoteRequest, Sink, StdioSink};
 use crate::{errors, named, pods};
 
@@ -179,6 +179,7 @@ pub(crate) async fn attach_from_start(
     request: &RemoteRequest,
     is_running: bool,
     quiet: bool,
+    keys: DetachKeys,
 ) -> anyhow::Result<()> {
     let log = Request::get(format!(
         "/api/v1/namespaces/{}/pods/{}/log?container={}",
@@ -209,10 +210,7 @@ pub(crate) async fn attach_from_start(
         early_output,
         shown_bytes: 0,
     };
-    let error = match DetachKeys::parse(DEFAULT_KEYS)?
-        .attach(session, request, &mut output)
-        .await
-    {
+    let error = match keys.attach(session, request, &mut output).await {
         Err(error) if !error.is::<Exit>() => error,
         outcome => return outcome,
     };

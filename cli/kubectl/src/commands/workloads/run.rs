@@ -100,6 +100,9 @@ pub struct Args {
     /// Maximum time to wait for the pod to run, such as 30s or 5m
     #[arg(long, default_value = "1m")]
     pub pod_running_timeout: String,
+    /// Comma-separated keys that end a terminal session and leave the process running
+    #[arg(long, value_name = "KEYS", default_value = exec::DEFAULT_KEYS)]
+    pub detach_keys: String,
     #[command(flatten)]
     pub common: Common,
     /// Arguments for the container, or its command if --command is set
@@ -206,6 +209,7 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
         bail!("invalid image name {:?}: invalid reference format", args.image);
     }
     duration::parse(&args.pod_running_timeout)?;
+    exec::DetachKeys::parse(&args.detach_keys)?;
     let deletion = removal(&args.deletion)?;
     let deletion_timeout = args.deletion.timeout()?;
 
@@ -285,7 +289,8 @@ async fn attach_to_pod(session: &Session, args: &Args, pod: &Value) -> anyhow::R
         stdin: args.stdin,
         tty: args.tty,
     };
-    exec::attach_from_start(session, &request, is_running, args.quiet).await?;
+    let keys = exec::DetachKeys::parse(&args.detach_keys)?;
+    exec::attach_from_start(session, &request, is_running, args.quiet, keys).await?;
 
     if args.restart != "Never" || args.leave_stdin_open {
         return Ok(());

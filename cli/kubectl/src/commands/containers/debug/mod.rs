@@ -163,7 +163,15 @@ async fn attach(session: &Session, args: &Args, pod: Value, container: &Value) -
         stdin: args.stdin,
         tty: container["tty"] == true,
     };
-    exec::attach_from_start(session, &request, has(state_of(&pod, name), "running"), args.quiet).await
+    let keys = exec::DetachKeys::parse(exec::DEFAULT_KEYS)?;
+    exec::attach_from_start(
+        session,
+        &request,
+        has(state_of(&pod, name), "running"),
+        args.quiet,
+        keys,
+    )
+    .await
 }
 
 fn state_of<'a>(pod: &'a Value, container: &str) -> &'a Value {
