@@ -50,6 +50,36 @@ impl Client {
         Err(refusal.unwrap_or_else(|| failover::combine(failures)))
     }
 
+    /// Internal: opens a connection for HTTP/1.1 to the first server that is reachable, and returns it with that
+    /// server's URL. The caller adds the token and the route's headers to its requests.
+    ///
+    /// # Errors
+    /// Returns [`Error::Transport`] if no server is reachable.
+    #[doc(hidden)]
+    pub async fn open_connection(&self, keepalive: Option<std::time::Duration>) -> Result<(Stream, String), Error> {
+        let mut failures = Vec::new();
+        for server in self.servers() {
+            let address = Address::parse(&server).map_err(Error::Config)?;
+            let tls = &self.config().tls;
+            let opening = Box::pin(
+                self.route()
+                    .open_with_keepalive(&address, tls, &[b"http/1.1"], keepalive),
+            );
+            let reason = match opening.await {
+                Ok((stream, _)) => return Ok((stream, server)),
+                Err(error) => format_error_chain(&error),
+            };
+
+            self.server_failed(&server);
+            failures.push(NoResponse {
+                server,
+                reason,
+                unsent: true,
+            });
+        }
+        Err(failover::combine(failures))
+    }
+
     async fn websocket_at(&self, server: &str, path: &str, protocols: &[&str]) -> Result<(Socket, String), Error> {
         let transport_error = |unsent: bool, reason: String| Error::Transport {
             server: server.to_owned(),

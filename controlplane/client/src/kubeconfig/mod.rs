@@ -209,8 +209,8 @@ pub fn load_by(paths: &[PathBuf], read: fn(&Path) -> std::io::Result<String>) ->
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
             Err(error) => return Err(Error::Config(format!("{}: {error}", path.display()))),
         };
-        let mut file =
-            KubeConfig::parse(&text).map_err(|reason| Error::Config(format!("{}: {reason}", path.display())))?;
+        let mut file = KubeConfig::parse(&text)
+            .map_err(|reason| Error::Config(format!("error loading config file {path:?}: {reason}")))?;
         file.resolve_paths(path.parent().unwrap_or(Path::new(".")));
         merged.merge(file);
     }
@@ -263,6 +263,9 @@ impl KubeConfig {
     fn parse(text: &str) -> Result<Self, String> {
         let mut value = document(text)?;
         normalize("", &mut value);
+        if let Some(version) = value["apiVersion"].as_str().filter(|version| *version != "v1") {
+            return Err(format!("apiVersion is {version:?}, expected \"v1\""));
+        }
         if value.is_null() {
             Ok(Self::default())
         } else {

@@ -63,7 +63,7 @@ pub enum PluginError {
     Start { command: String, reason: std::io::Error },
     #[error("exec: executable {command} failed with {status}")]
     Failed { command: String, status: ExitStatus },
-    #[error("decoding stdout: {0}")]
+    #[error("decoding stdout: json parse error: {0}")]
     Decode(serde_json::Error),
     #[error("exec plugin is configured to use API version {configured}, plugin returned version {returned}")]
     Version { configured: String, returned: String },

@@ -63,10 +63,21 @@ impl Route {
         tls: &ClientConfig,
         protocols: &[&[u8]],
     ) -> io::Result<(Stream, bool)> {
+        self.open_with_keepalive(server, tls, protocols, None).await
+    }
+
+    /// Like [`Route::open`], but a connection without a proxy sends TCP keepalive probes after this idle time.
+    pub(crate) async fn open_with_keepalive(
+        &self,
+        server: &Address,
+        tls: &ClientConfig,
+        protocols: &[&[u8]],
+        keepalive: Option<Duration>,
+    ) -> io::Result<(Stream, bool)> {
         with_open_timeout(async {
             let stream = match &self.proxy {
                 Some(proxy) => proxy.tunnel(server).await?,
-                None => server.dial().await?,
+                None => server.dial_with_keepalive(keepalive).await?,
             };
             if !server.secure {
                 return Ok((stream, false));
@@ -100,9 +111,16 @@ impl Address {
     }
 
     async fn dial(&self) -> io::Result<Stream> {
+        self.dial_with_keepalive(None).await
+    }
+
+    async fn dial_with_keepalive(&self, keepalive: Option<Duration>) -> io::Result<Stream> {
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
         // Disables Nagle's algorithm, because exec sends small frames that must not be delayed.
         stream.set_nodelay(true)?;
+        if let Some(time) = keepalive {
+            socket2::SockRef::from(&stream).set_tcp_keepalive(&socket2::TcpKeepalive::new().with_time(time))?;
+        }
         Ok(Box::new(stream))
     }
 }
