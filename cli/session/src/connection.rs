@@ -6,28 +6,44 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use trierarch_client::Client;
-use trierarch_client::kubeconfig::{self, Impersonation, KubeConfig};
+use trierarch_client::kubeconfig::{self, Impersonation, Interaction, KubeConfig, Resolved};
 
 use crate::globals::{Globals, kubeconfig_paths};
 use crate::in_pod::{SERVICE_ACCOUNT_DIR, is_in_pod};
 use crate::local_cluster::local_kubeconfig;
+use crate::plugin_policy::PluginPolicy;
+use crate::search_path;
 
 /// The request timeout when `--request-timeout` is not set. A server that has not responded for this long is considered
 /// dead.
 const DEFAULT_REQUEST_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+/// Internal: the settings of a connection that are not among the [`Globals`].
+#[derive(Clone, Debug, Default)]
+pub struct ConnectOptions {
+    /// The proxy to use instead of the one in the kubeconfig or the environment.
+    pub proxy_url: Option<String>,
+    pub plugin_policy: PluginPolicy,
+    /// Whether the command reads its objects from standard input, which a credential plugin then cannot use.
+    pub reads_stdin: bool,
+    /// Whether the command may need no server, so that missing credentials are an error only at its first request.
+    pub may_be_offline: bool,
+}
 
 /// A client and the namespace it works in.
 pub(crate) struct Connection {
     pub(crate) client: Client,
     /// The namespace from the flags, else from the context, else `default`.
     pub(crate) namespace: String,
+    /// The error that [`ConnectOptions::may_be_offline`] has postponed.
+    pub(crate) credential_error: Option<String>,
 }
 
 /// Builds the client that the flags and kubeconfig files describe.
 ///
 /// # Errors
 /// Returns an error, worded as in kubectl, if a file, context, cluster or user does not exist.
-pub(crate) fn connect(globals: &Globals) -> anyhow::Result<Connection> {
+pub(crate) fn connect(globals: &Globals, options: &ConnectOptions) -> anyhow::Result<Connection> {
     if let Some(path) = &globals.kubeconfig
         && !path.exists()
     {
@@ -36,35 +52,29 @@ pub(crate) fn connect(globals: &Globals) -> anyhow::Result<Connection> {
     let paths = local_kubeconfig(globals).map_or_else(|| kubeconfig_paths(globals), |path| vec![path]);
     let mut files = kubeconfig::load_by(&paths, |path| trierarch_console::text_file::read(path))?;
     let empty = files.clusters.is_empty() && files.contexts.is_empty() && files.current_context.is_empty();
-    if empty && globals.server.is_none() {
-        if globals.context.is_some() {
-            bail!(
-                "context {:?} does not exist",
-                globals.context.as_deref().unwrap_or_default()
-            );
-        }
-        if is_in_pod() {
-            files = in_cluster();
-        }
+    if empty && globals.server.is_none() && globals.context.is_none() && is_in_pod() {
+        files = in_cluster();
     }
+
     let mut effective = apply_overrides(files, globals)?;
     for entry in &mut effective.clusters {
-        entry.cluster.proxy_url = entry
-            .cluster
+        entry.cluster.proxy_url = options
             .proxy_url
-            .take()
+            .clone()
+            .or(entry.cluster.proxy_url.take())
             .or_else(|| trierarch_transport::proxies::proxy_for(&entry.cluster.server));
     }
-    // Fail at once if the token file is missing. Unlike a cluster component, a command does not wait for it to appear.
-    if let Some(kubeconfig::User {
-        token: None,
-        token_file: Some(path),
-        ..
-    }) = effective.users.first().map(|entry| &entry.user)
-    {
-        std::fs::File::open(path).with_context(|| format!("open {path}"))?;
-    }
-    let mut resolved = effective.resolve(None, &user_agent())?;
+
+    let mut credential_error = None;
+    let mut resolved = match resolve(&mut effective, options) {
+        Err(error) if options.may_be_offline => {
+            credential_error = Some(format!("{error:#}"));
+            effective.users.clear();
+            effective.resolve(None, &user_agent())?
+        }
+        outcome => outcome?,
+    };
+
     let timeout = globals.parse_request_timeout()?;
     resolved.config.timeout = if timeout.is_zero() {
         DEFAULT_REQUEST_TIMEOUT
@@ -79,7 +89,50 @@ pub(crate) fn connect(globals: &Globals) -> anyhow::Result<Connection> {
     Ok(Connection {
         client,
         namespace: globals.namespace.clone().unwrap_or(resolved.namespace),
+        credential_error,
     })
+}
+
+/// Obtains the credentials of the configuration's only user.
+fn resolve(effective: &mut KubeConfig, options: &ConnectOptions) -> anyhow::Result<Resolved> {
+    // Fail at once if the token file is missing. Unlike a cluster component, a command does not wait for it to appear.
+    if let Some(kubeconfig::User {
+        token: None,
+        token_file: Some(path),
+        ..
+    }) = effective.users.first().map(|entry| &entry.user)
+    {
+        std::fs::File::open(path).with_context(|| format!("open {path}"))?;
+    }
+
+    for entry in &mut effective.users {
+        restrict_plugin(&mut entry.user, options).context("getting credentials")?;
+    }
+    Ok(effective.resolve(None, &user_agent())?)
+}
+
+/// Applies the options to the user's credential plugin, or removes the plugin if other credentials take precedence.
+fn restrict_plugin(user: &mut kubeconfig::User, options: &ConnectOptions) -> anyhow::Result<()> {
+    let others = [
+        &user.token,
+        &user.token_file,
+        &user.username,
+        &user.client_certificate,
+        &user.client_certificate_data,
+    ];
+    if others.into_iter().flatten().any(|value| !value.is_empty()) {
+        user.exec = None;
+    }
+    let Some(plugin) = &mut user.exec else { return Ok(()) };
+
+    plugin.command = options.plugin_policy.permit(&plugin.command, search_path::find)?;
+    if options.reads_stdin {
+        if plugin.interactive_mode == Interaction::Always {
+            bail!("exec plugin cannot support interactive mode: input is used by stdin resource manifest reader");
+        }
+        plugin.interactive_mode = Interaction::Never;
+    }
+    Ok(())
 }
 
 fn user_agent() -> String {
@@ -101,7 +154,7 @@ fn apply_overrides(files: KubeConfig, globals: &Globals) -> anyhow::Result<KubeC
         .map(|entry| entry.context.clone());
     if context.is_none() && !context_name.is_empty() {
         match &globals.context {
-            Some(name) => bail!("context {name:?} does not exist"),
+            Some(name) => bail!("context was not found for specified context: {name}"),
             None if globals.server.is_none() => bail!("current-context: {context_name:?} does not exist"),
             None => {}
         }
@@ -110,7 +163,7 @@ fn apply_overrides(files: KubeConfig, globals: &Globals) -> anyhow::Result<KubeC
     let cluster_name = globals.cluster.clone().unwrap_or(context.cluster);
     let mut cluster = match files.clusters.iter().find(|entry| entry.name == cluster_name) {
         Some(entry) => entry.cluster.clone(),
-        None if globals.cluster.is_some() => bail!("cluster {cluster_name:?} does not exist"),
+        None if globals.cluster.is_some() => bail!("no server found for cluster {cluster_name:?}"),
         None => kubeconfig::Cluster::default(),
     };
     let user_name = globals.user.last().cloned().unwrap_or(context.user);
@@ -324,7 +377,7 @@ mod tests {
             apply_overrides(files(), &context)
                 .expect_err("no such context")
                 .to_string(),
-            "context \"zzz\" does not exist"
+            "context was not found for specified context: zzz"
         );
         let user = Globals {
             user: vec!["zzz".to_owned()],

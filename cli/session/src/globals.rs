@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use anyhow::Context as _;
 use trierarch_client::kubeconfig;
 
 use crate::bool_flag::BoolFlag as _;
@@ -108,6 +109,7 @@ impl Globals {
             Ok(std::time::Duration::ZERO)
         } else {
             trierarch_console::duration::parse_seconds_or_go(&self.request_timeout)
+                .context("Invalid timeout value. Give seconds, or a duration such as 30s or 2m")
         }
     }
 }

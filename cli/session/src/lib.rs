@@ -31,9 +31,16 @@ pub mod output;
 #[doc(hidden)]
 pub mod path_segment;
 #[doc(hidden)]
+pub mod plugin_policy;
+#[doc(hidden)]
 pub mod programs;
+mod request_log;
+#[doc(hidden)]
+pub mod search_path;
 mod session;
 mod sources;
 
+#[doc(hidden)]
+pub use connection::ConnectOptions;
 pub use path_segment::escape;
 pub use session::Session;

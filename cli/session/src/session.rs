@@ -10,17 +10,14 @@ use serde_json::Value;
 use tokio::sync::OnceCell;
 use trierarch_client::warning::parse_warnings;
 use trierarch_client::{Client, Error as ClientError, Request, Response};
-use trierarch_console::clock;
 use trierarch_console::output::note;
 
-use crate::connection::{self, Connection};
+use crate::connection::{self, ConnectOptions, Connection};
 use crate::discovery::{Discovery, group_version, legacy_versions};
 use crate::globals::Globals;
+use crate::request_log::RequestLog;
 
 const AGGREGATED_ACCEPT: &str = "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,application/json";
-
-/// The maximum number of characters of a body that `-v=8` prints.
-const LOGGED_BODY_CHARS_MAX: usize = 10_240;
 
 /// The connection and state of one command.
 pub struct Session {
@@ -32,6 +29,8 @@ pub struct Session {
     pub namespace_given: bool,
     /// The global flags.
     pub globals: Globals,
+    /// The reason why the client has no credentials, with which every request fails.
+    credential_error: Option<String>,
     discovery: OnceCell<Arc<Discovery>>,
     printed_warnings: RefCell<BTreeSet<String>>,
 }
@@ -42,6 +41,12 @@ impl Session {
     /// # Errors
     /// Returns an error if a file, context, cluster or user does not exist, or if the namespace is invalid.
     pub fn open(globals: &Globals) -> anyhow::Result<Self> {
+        Self::open_with(globals, &ConnectOptions::default())
+    }
+
+    /// Internal: like [`Session::open`], with the settings that only kubectl has.
+    #[doc(hidden)]
+    pub fn open_with(globals: &Globals, options: &ConnectOptions) -> anyhow::Result<Self> {
         anyhow::ensure!(
             !globals.match_server_version,
             "--match-server-version works only with kubectl commands"
@@ -50,13 +55,18 @@ impl Session {
         let mut globals = globals.clone();
         globals.namespace.take_if(|namespace| namespace.is_empty());
 
-        let Connection { client, namespace } = connection::connect(&globals)?;
+        let Connection {
+            client,
+            namespace,
+            credential_error,
+        } = connection::connect(&globals, options)?;
         crate::path_segment::check_namespace(&namespace)?;
         Ok(Self {
             client,
             namespace,
             namespace_given: globals.namespace.is_some(),
             globals,
+            credential_error,
             discovery: OnceCell::new(),
             printed_warnings: RefCell::default(),
         })
@@ -69,6 +79,7 @@ impl Session {
             namespace: "default".to_owned(),
             namespace_given: false,
             globals: Globals::default(),
+            credential_error: None,
             discovery: OnceCell::new(),
             printed_warnings: RefCell::default(),
         }
@@ -86,12 +97,11 @@ impl Session {
         Ok(Arc::clone(found))
     }
 
-    fn log_request_body(&self, request: &Request) {
-        if self.globals.verbosity >= 8
-            && let Some(body) = &request.body
-        {
-            note(format!("Request Body: {}", truncate_body(body)));
+    fn begin(&self, request: &Request) -> anyhow::Result<Option<RequestLog>> {
+        if let Some(error) = &self.credential_error {
+            anyhow::bail!("{error}");
         }
+        Ok(RequestLog::begin(self.globals.verbosity, &self.client, request))
     }
 
     /// Sends a request. An error response from the server is returned as an error.
@@ -99,28 +109,15 @@ impl Session {
     /// # Errors
     /// Returns the same errors as [`Client::request`].
     pub async fn send(&self, request: Request) -> anyhow::Result<Response> {
-        self.log_request_body(&request);
-        let (method, path) = (request.method.clone(), request.path.clone());
-        let start = clock::instant();
+        let log = self.begin(&request)?;
         let outcome = self.client.request(request).await;
-        if self.globals.verbosity >= 6 {
-            let status = match &outcome {
-                Ok(response) => response.status.to_string(),
-                Err(ClientError::Api(error)) => error.reason.code().to_string(),
-                Err(error) => error.to_string(),
-            };
-            note(format!(
-                "{method} {}{path} {status} in {} milliseconds",
-                self.client.server(),
-                start.elapsed().as_millis()
-            ));
+        if let Some(log) = log {
+            log.end(outcome.as_ref().map(Some));
         }
+
         let response = outcome?;
         for header in response.headers.get_all("warning") {
             self.warn(&String::from_utf8_lossy(header.as_bytes()));
-        }
-        if self.globals.verbosity >= 8 {
-            note(format!("Response Body: {}", truncate_body(&response.body)));
         }
         Ok(response)
     }
@@ -163,8 +160,12 @@ impl Session {
         &self,
         request: Request,
     ) -> anyhow::Result<impl Stream<Item = Result<bytes::Bytes, std::io::Error>> + Send + Unpin + use<>> {
-        self.log_request_body(&request);
-        Ok(self.client.stream(request).await?)
+        let log = self.begin(&request)?;
+        let outcome = self.client.stream(request).await;
+        if let Some(log) = log {
+            log.end(outcome.as_ref().map(|_stream| None));
+        }
+        Ok(outcome?)
     }
 
     /// Returns the timeout for a single request, if one is set.
@@ -212,13 +213,5 @@ impl Discovery {
             }
         }
         Ok(())
-    }
-}
-
-fn truncate_body(body: &[u8]) -> String {
-    let text = String::from_utf8_lossy(body);
-    match text.char_indices().nth(LOGGED_BODY_CHARS_MAX) {
-        Some((end, _)) => format!("{} [truncated {} chars]", &text[..end], text.len() - end),
-        None => text.into_owned(),
     }
 }
