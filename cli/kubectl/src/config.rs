@@ -21,7 +21,15 @@ pub fn merge_raw(paths: &[PathBuf]) -> anyhow::Result<Value> {
         if merged["current-context"] == "" && file["current-context"].is_string() {
             merged["current-context"] = file["current-context"].clone();
         }
-        for section in ["clusters", "contexts", "users"] {
+        for (name, value) in file["preferences"].as_object().into_iter().flatten() {
+            if merged["preferences"][name].is_null() {
+                merged["preferences"][name] = value.clone();
+            }
+        }
+        if merged["extensions"].is_null() && file["extensions"].is_array() {
+            merged["extensions"] = json!([]);
+        }
+        for section in ["clusters", "contexts", "users", "extensions"] {
             for entry in file[section].as_array().into_iter().flatten() {
                 let known = merged[section]
                     .as_array()
@@ -35,6 +43,15 @@ pub fn merge_raw(paths: &[PathBuf]) -> anyhow::Result<Value> {
         }
     }
     Ok(merged)
+}
+
+/// Removes the members whose value is null, at any depth.
+pub fn remove_nulls(value: &mut Value) {
+    if let Some(members) = value.as_object_mut() {
+        members.retain(|_, member| !member.is_null());
+        members.values_mut().for_each(remove_nulls);
+    }
+    value.as_array_mut().into_iter().flatten().for_each(remove_nulls);
 }
 
 /// Reads one kubeconfig file. Returns an empty configuration if the file does not exist.

@@ -1,4 +1,4 @@
-//! Checks that our kubectl passes the commands that it lacks to a real kubectl on the PATH.
+//! Checks that our kubectl runs plugins, and uses a real kubectl on the PATH for unknown flags and for `-k`.
 
 use std::fs;
 use std::os::unix::fs::{PermissionsExt as _, symlink};
@@ -29,11 +29,23 @@ pub(crate) fn check(world: &mut World) -> Result<()> {
             .env("KUBECONFIG", &world.kubeconfig);
         command
     };
-    let alone = run(&mut ours("events"))?;
+    let alone = run(&mut ours("get pods --newer"))?;
     ensure!(
-        !alone.status.success() && text(&alone.stderr).contains("install the real kubectl"),
+        !alone.status.success() && text(&alone.stderr).contains("unknown flag: --newer"),
         "{alone:?}"
     );
+
+    for (name, line, expected) in [
+        ("kubectl", "get --newer", "get --newer"),
+        ("kubectl-db-back_up", "db back-up now -v", "now -v"),
+        ("kubectl-create-db", "create db orders", "orders"),
+        ("kubectl_complete-db", "__complete db orders", "orders"),
+    ] {
+        symlink("/bin/echo", real.join(name))?;
+        let printed = succeed(&mut ours(line))?;
+        ensure!(printed.trim() == expected, "kubectl {line}: {printed}");
+        fs::remove_file(real.join(name))?;
+    }
 
     let real_program = succeed(Command::new("sh").args(["-c", "command -v \"$0\""]).arg(&world.real))?;
     symlink(fs::canonicalize(real_program.trim())?, real.join("kubectl"))?;
@@ -41,13 +53,7 @@ pub(crate) fn check(world: &mut World) -> Result<()> {
         directory.path().join("kustomization.yaml"),
         "configMapGenerator: [{name: generated, literals: [a=b]}]\n",
     )?;
-    for (line, expected) in [
-        ("apply -k . --dry-run=server", "configmap/generated-"),
-        ("create priorityclass high --value=1 --dry-run=server", "high created"),
-        ("-n default debug --help", "Debug cluster resources"),
-    ] {
-        let printed = succeed(&mut ours(line))?;
-        ensure!(printed.contains(expected), "kubectl {line}: {printed}");
-    }
+    let applied = succeed(&mut ours("apply -k . --dry-run=server"))?;
+    ensure!(applied.contains("configmap/generated-"), "{applied}");
     Ok(())
 }

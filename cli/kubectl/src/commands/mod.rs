@@ -6,12 +6,12 @@ pub mod config;
 mod containers;
 pub mod create;
 mod inspect;
-pub mod kustomize;
 pub mod kuberc;
+pub mod kustomize;
 mod modify;
 pub mod nodes;
-pub mod proxy;
 pub mod plugin;
+pub mod proxy;
 mod workloads;
 
 // The folders only group the files. Their modules are used through these paths.
