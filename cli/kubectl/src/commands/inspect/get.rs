@@ -83,8 +83,8 @@ pub struct Args {
     #[arg(long)]
     pub subresource: Option<String>,
     /// Send a GET request to this raw API path and print the response
-    #[arg(long, value_name = "PATH")]
-    #[arg(conflicts_with_all = ["filename", "kustomize", "output", "template", "field_selector", "sort_by", "subresource"])]
+    #[arg(long, value_name = "PATH", conflicts_with = "kustomize")]
+    #[arg(conflicts_with_all = ["filename", "output", "template", "field_selector", "sort_by", "subresource"])]
     pub raw: Option<String>,
     /// Maximum number of objects to fetch per list request
     #[arg(long, default_value_t = DEFAULT_PAGE_SIZE)]
@@ -541,6 +541,9 @@ async fn print_events(
     while let Some(line) = lines.next().await {
         // Scripts use `--request-timeout` to watch for a fixed time, so reaching it is not an error.
         if line.is_err() && session.request_timeout().is_some_and(|limit| start.elapsed() >= limit) {
+            if session.globals.verbosity >= 5 {
+                note("Timeout: the watch reached --request-timeout");
+            }
             break;
         }
         let event: Value = serde_json::from_slice(&line?)?;
