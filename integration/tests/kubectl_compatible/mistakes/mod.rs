@@ -80,7 +80,10 @@ async fn check_dry_deletions(bench: &mut Bench) -> Result<()> {
     ] {
         let (_, log) = bench.run(&binary()?, &format!("{line} --dry-run=server -v=8")).await?;
         let log: Vec<&str> = log.lines().collect();
-        let deletions: Vec<_> = log.windows(2).filter(|pair| pair[1].starts_with("DELETE ")).collect();
+        let deletions: Vec<_> = log
+            .windows(2)
+            .filter(|pair| pair[1].contains(r#""Response" verb="DELETE""#))
+            .collect();
 
         ensure!(!deletions.is_empty(), "kubectl {line} sent no deletion");
         for deletion in deletions {

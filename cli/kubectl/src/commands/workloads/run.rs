@@ -172,7 +172,7 @@ impl Args {
 
 /// Returns false for the usual mistakes in an image reference: upper case in the repository, and a registry, tag or
 /// digest that an unset variable has left empty.
-fn is_plausible_image(image: &str) -> bool {
+pub(crate) fn is_plausible_image(image: &str) -> bool {
     let without_registry = image.split_once('/').map_or(image, |(_, path)| path);
     let repository = without_registry.split([':', '@']).next().unwrap_or_default();
     let has_gap = image
