@@ -263,9 +263,6 @@ impl KubeConfig {
     fn parse(text: &str) -> Result<Self, String> {
         let mut value = document(text)?;
         normalize("", &mut value);
-        if let Some(version) = value["apiVersion"].as_str().filter(|version| *version != "v1") {
-            return Err(format!("apiVersion is {version:?}, expected \"v1\""));
-        }
         if value.is_null() {
             Ok(Self::default())
         } else {
