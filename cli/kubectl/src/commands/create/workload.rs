@@ -18,9 +18,9 @@ pub struct DeploymentArgs {
     /// Number of replicas
     #[arg(short, long, default_value_t = 1)]
     pub replicas: u32,
-    /// Port that the first container exposes
-    #[arg(long)]
-    pub port: Option<u16>,
+    /// Port that the first container exposes; a negative value means none
+    #[arg(long, allow_negative_numbers = true, value_parser = clap::value_parser!(i32).range(..=65535))]
+    pub port: Option<i32>,
     #[command(flatten)]
     pub common: Common,
     /// Command to run in the container
@@ -60,7 +60,9 @@ pub fn deployment(args: &DeploymentArgs) -> anyhow::Result<Value> {
         }
         containers.push(container);
     }
-    if let (Some(port), Some(first)) = (args.port, containers.first_mut()) {
+    if let Some(port @ 0..) = args.port
+        && let Some(first) = containers.first_mut()
+    {
         first["ports"] = json!([{"containerPort": port}]);
     }
     Ok(
@@ -296,7 +298,25 @@ pub fn budget(args: &BudgetArgs) -> anyhow::Result<Value> {
 
 #[cfg(test)]
 mod tests {
-    use super::container_name;
+    use clap::{Args as _, FromArgMatches as _};
+
+    use super::*;
+
+    #[test]
+    fn a_negative_port_means_none() {
+        for (port, expected) in [("-1", Value::Null), ("80", json!([{"containerPort": 80}]))] {
+            let matches = DeploymentArgs::augment_args(clap::Command::new("deployment")).get_matches_from([
+                "deployment",
+                "web",
+                "--image=shop",
+                "--port",
+                port,
+            ]);
+            let object = deployment(&DeploymentArgs::from_arg_matches(&matches).unwrap()).unwrap();
+
+            assert_eq!(object["spec"]["template"]["spec"]["containers"][0]["ports"], expected);
+        }
+    }
 
     #[test]
     fn containers_are_named_after_images() {
