@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use trierarch_api::json::push;
 
 use super::Common;
-use super::values::non_empty;
+use super::values::{annotations, non_empty};
 
 /// Arguments of `create ingress`.
 #[derive(clap::Args, Debug)]
@@ -74,11 +74,8 @@ pub fn object(args: &Args) -> anyhow::Result<Value> {
     }
 
     let mut metadata = json!({"name": args.name});
-    for text in &args.annotation {
-        let (key, value) = text
-            .split_once('=')
-            .with_context(|| format!("annotation {text} is invalid and should be in format key=[value]"))?;
-        metadata["annotations"][key] = json!(value);
+    if !args.annotation.is_empty() {
+        metadata["annotations"] = annotations(&args.annotation)?;
     }
     Ok(json!({
         "apiVersion": "networking.k8s.io/v1", "kind": "Ingress",
@@ -163,7 +160,48 @@ fn hosts_by_secret(rules: &[Rule<'_>]) -> Vec<Value> {
 
 #[cfg(test)]
 mod tests {
+    use rand::rngs::StdRng;
+    use rand::seq::IndexedRandom as _;
+    use rand::{RngExt as _, SeedableRng as _};
+    use trierarch_api::json::at;
+
     use super::*;
+
+    /// Writes a rule as a value of `--rule`.
+    fn written(rule: &Rule<'_>) -> String {
+        let path = at(&rule.path, "/path");
+        let star = if rule.path["pathType"] == "Prefix" { "*" } else { "" };
+        let service = &rule.path["backend"]["service"];
+        let port = match service["port"]["name"].as_str() {
+            Some(name) => name.to_owned(),
+            None => service["port"]["number"].to_string(),
+        };
+        let option = rule.secret.map(|name| format!(",tls={name}")).unwrap_or_default();
+
+        format!("{}{path}{star}={}:{port}{option}", rule.host, at(service, "/name"))
+    }
+
+    #[test]
+    fn a_rule_is_parsed_without_loss_or_refused() {
+        let parts = [
+            ["", "shop.example", "*.example"],
+            ["/", "/a/b*", "/a=b:c"],
+            ["=web:81", "=web:http", "=api-2:8443"],
+            ["", ",tls=", ",tls=one"],
+        ];
+        for seed in 0..500 {
+            let mut random = StdRng::seed_from_u64(seed);
+            let mut text = parts.map(|choices| *choices.choose(&mut random).unwrap()).concat();
+            assert_eq!(written(&parse_rule(&text).unwrap()), text, "seed {seed}");
+
+            let stray = *['/', '=', ':', ',', '*', ' ', 'é'].choose(&mut random).unwrap();
+            text.insert(random.random_range(0..=text.len()), stray);
+            if let Some(rule) = parse_rule(&text) {
+                assert_eq!(written(&rule), text, "seed {seed}");
+                assert!(!rule.host.contains([':', '/']), "seed {seed}");
+            }
+        }
+    }
 
     #[test]
     fn rules_are_grouped_by_host_and_by_secret() {

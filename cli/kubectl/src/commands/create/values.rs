@@ -17,6 +17,18 @@ pub fn is_variable_name(name: &str) -> bool {
     !name.is_empty() && !name.contains(' ')
 }
 
+/// Parses annotations of the form `KEY=VALUE`. Unlike that of a label, the value may contain commas.
+pub fn annotations(pairs: &[String]) -> anyhow::Result<Value> {
+    let mut found = json!({});
+    for pair in pairs {
+        let Some((key, value)) = pair.split_once('=').filter(|(key, _)| !key.is_empty()) else {
+            bail!("annotation {pair} is invalid and should be in format key=[value]")
+        };
+        found[key] = json!(value);
+    }
+    Ok(found)
+}
+
 /// Parses pairs of the form `RESOURCE=QUANTITY`.
 pub fn quantities<'a>(pairs: impl Iterator<Item = &'a str>) -> anyhow::Result<Map<String, Value>> {
     let mut found = Map::new();
@@ -60,6 +72,12 @@ pub fn label_selector(text: &str) -> anyhow::Result<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_value_of_an_annotation_is_kept_whole() {
+        assert_eq!(annotations(&["a=b,c=d, e".into()]).unwrap(), json!({"a": "b,c=d, e"}));
+        assert!(annotations(&["=b".into()]).is_err());
+    }
 
     #[test]
     fn selectors_become_labels_and_expressions() {

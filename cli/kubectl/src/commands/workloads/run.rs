@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use anyhow::bail;
 use serde_json::{Value, json};
+use trierarch_api::Reason;
 use trierarch_api::attach::FROM_START_ALLOWED;
+use trierarch_api::json::{at, items};
 use trierarch_console::duration;
 use trierarch_console::exit::Exit;
 use trierarch_console::output::{line, note};
@@ -12,14 +14,14 @@ use trierarch_session::Session;
 use trierarch_session::bool_flag::BoolFlag as _;
 
 use super::generated::{self, OverrideArgs};
-use crate::commands::create::values::{is_variable_name, non_empty};
+use crate::commands::create::values::{annotations, is_variable_name, non_empty};
 use crate::commands::create::{Common, Creation};
 use crate::commands::exec;
 use crate::deletion::{DeleteArgs, Deletion};
 use crate::mutate::{DryRun, RecordArgs};
 use crate::remote::RemoteRequest;
 use crate::select::FetchedObject;
-use crate::{pods, waiting};
+use crate::{errors, pods, waiting};
 
 /// Arguments of `run`.
 #[derive(clap::Args, Debug)]
@@ -31,6 +33,8 @@ Examples:
   kubectl run web --image=shop:1 --dry-run=client -o yaml")]
 #[command(mut_arg("field_manager", |flag| flag.default_value("kubectl-run")))]
 #[command(mut_arg("wait", |flag| flag.help("With --rm, wait until the pod no longer exists [default: true]")))]
+#[command(mut_arg("force", |flag| flag.help("Has no effect, as in the real kubectl")))]
+#[command(mut_arg("grace_period", |flag| flag.help("Has no effect, as in the real kubectl")))]
 pub struct Args {
     /// Name of the pod
     pub name: String,
@@ -150,7 +154,7 @@ impl Args {
         let mut pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": self.name, "labels": labels},
             "spec": {"containers": [container], "dnsPolicy": "ClusterFirst", "restartPolicy": self.restart}, "status": {}});
         if !self.annotations.is_empty() {
-            pod["metadata"]["annotations"] = crate::commands::label::parse_pairs(&self.annotations.join(","))?;
+            pod["metadata"]["annotations"] = annotations(&self.annotations)?;
         }
         self.overrides.apply(pod)
     }
@@ -210,7 +214,7 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     }
     duration::parse(&args.pod_running_timeout)?;
     exec::DetachKeys::parse(&args.detach_keys)?;
-    let deletion = removal(&args.deletion)?;
+    let policy = args.deletion.deletion(DryRun::No)?.policy;
     let deletion_timeout = args.deletion.timeout()?;
 
     let mut pod = args.pod()?;
@@ -245,9 +249,15 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     for (plural, object) in created.into_iter().filter(|_| args.rm) {
         let target = FetchedObject::new(session.discovery().await?.resource(plural)?, object)?;
         let uid = target.object["metadata"]["uid"].as_str();
-        let mut options: Deletion<'_> = deletion;
-        options.uid = uid;
-        session.send(options.request(&target)).await?;
+        let deletion = Deletion {
+            policy,
+            uid,
+            ..Deletion::default()
+        };
+        match session.send(deletion.request(&target)).await {
+            Err(error) if errors::has_reason(&error, Reason::NotFound) => continue,
+            response => response?,
+        };
         if args.deletion.wait != Some(false) {
             waiting::until_gone(session, &target, uid, deletion_timeout).await?;
         }
@@ -263,28 +273,20 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
     outcome
 }
 
-/// Returns the options for `--rm`. As in `delete`, only `--force` removes a pod without the node's confirmation.
-fn removal(flags: &DeleteArgs) -> anyhow::Result<Deletion<'static>> {
-    let grace_period_seconds = match (flags.force, flags.grace_period) {
-        (true, ..0) => 0,
-        (false, 0) => 1,
-        (_, seconds) => seconds,
-    };
-    Ok(Deletion {
-        grace_period_seconds,
-        ..flags.deletion(DryRun::No)?
-    })
-}
-
 async fn attach_to_pod(session: &Session, args: &Args, pod: &Value) -> anyhow::Result<()> {
     let timeout = duration::parse(&args.pod_running_timeout)?.max(Duration::from_secs(1));
     let pod = pods::until_running(session, pod, timeout, true).await?;
     let is_running = pod["status"]["phase"] == "Running";
+
+    // `--overrides` may have renamed the pod or replaced its containers.
+    let container = items(&pod["spec"], "containers")
+        .find(|container| container["name"] == args.name)
+        .unwrap_or(&pod["spec"]["containers"][0]);
     let request = RemoteRequest {
         verb: "attach",
-        pod: args.name.clone(),
+        pod: at(&pod, "/metadata/name").to_owned(),
         namespace: session.namespace.clone(),
-        container: args.name.clone(),
+        container: at(container, "/name").to_owned(),
         command: Vec::new(),
         stdin: args.stdin,
         tty: args.tty,
@@ -312,7 +314,7 @@ async fn attach_to_pod(session: &Session, args: &Args, pod: &Value) -> anyhow::R
         note(format!(
             "pod {}/{} terminated ({})",
             session.namespace,
-            args.name,
+            request.pod,
             completed_pod["status"]["containerStatuses"][0]["state"]["terminated"]["reason"]
                 .as_str()
                 .unwrap_or("Error")
