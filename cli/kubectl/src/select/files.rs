@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use anyhow::{anyhow, bail};
+use anyhow::{anyhow, bail, ensure};
+use serde_json::Value;
 use trierarch_api::LabelSelector;
 use trierarch_api::json::at;
 use trierarch_session::Session;
@@ -62,11 +63,53 @@ impl FetchedObject {
 /// # Errors
 /// Returns the errors of [`FileArgs::load_each`], or an error if the selector is invalid.
 pub fn load_each(files: &FileArgs, labels: Option<&Selector>) -> anyhow::Result<(Vec<Loaded>, Vec<anyhow::Error>)> {
-    let (mut loaded, failures) = files.load_each()?;
+    load_each_or(files, labels, |_| false)
+}
+
+/// Works like [`load_each`], but also returns the objects that are exempt from the selector.
+///
+/// # Errors
+/// Returns the errors of [`load_each`].
+pub fn load_each_or(
+    files: &FileArgs,
+    labels: Option<&Selector>,
+    is_exempt: impl Fn(&Value) -> bool,
+) -> anyhow::Result<(Vec<Loaded>, Vec<anyhow::Error>)> {
+    let (mut loaded, mut failures) = files.load_each()?;
     if let Some(selector) = labels.map(parse_labels).transpose()? {
-        loaded.retain(|manifest| selector.matches_json(&manifest.object["metadata"]["labels"]));
+        loaded.retain(|manifest| match has_labels(&manifest.object, &selector) {
+            Ok(matches) => matches || is_exempt(&manifest.object),
+            Err(error) => {
+                failures.push(anyhow!("unable to decode {:?}: {error}", manifest.source));
+                false
+            }
+        });
     }
     Ok((loaded, failures))
+}
+
+/// Compares an object from a file with a selector. YAML reads `managed: true` as a boolean, which must not count as a
+/// missing label: the object would be pruned.
+fn has_labels(object: &Value, selector: &LabelSelector) -> anyhow::Result<bool> {
+    let labels = &object["metadata"]["labels"];
+    for map in [&object["metadata"], labels] {
+        ensure!(
+            map.is_object() || map.is_null(),
+            "metadata and its labels must be objects"
+        );
+    }
+
+    let mut matches = true;
+    for requirement in selector.requirements() {
+        let value = labels.get(&requirement.key);
+        ensure!(
+            value.is_none_or(|value| value.is_string() || value.is_null()),
+            "the label {:?} must be a string: put its value in quotes",
+            requirement.key
+        );
+        matches &= requirement.matches(value.map(|value| value.as_str().unwrap_or_default()));
+    }
+    Ok(matches)
 }
 
 pub(super) fn parse_labels(selector: &Selector) -> anyhow::Result<LabelSelector> {
@@ -98,4 +141,27 @@ pub(super) async fn resolve_all(
         }
     }
     Ok(targets)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_label_of_the_wrong_type_is_not_a_missing_label() {
+        let selector = LabelSelector::parse("managed").unwrap();
+        for (labels, expected) in [
+            (json!({"managed": "true"}), Some(true)),
+            (json!({"managed": null}), Some(true)),
+            (json!({"other": 1}), Some(false)),
+            (Value::Null, Some(false)),
+            (json!({"managed": true}), None),
+            (json!([{"managed": "true"}]), None),
+        ] {
+            let object = json!({"metadata": {"labels": labels}});
+            assert_eq!(has_labels(&object, &selector).ok(), expected, "{labels}");
+        }
+    }
 }

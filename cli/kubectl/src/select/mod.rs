@@ -1,6 +1,7 @@
 //! Turns names, selectors, files and `--all` into the objects that a command acts on. Start with [`Targets`].
 
 mod arguments;
+mod changes;
 mod files;
 mod list;
 mod object;
@@ -13,7 +14,8 @@ use trierarch_api::Reason;
 use trierarch_session::Session;
 use trierarch_session::manifest::{FileArgs, Loaded, without_validation};
 
-pub use self::files::load_each;
+pub use self::changes::follow;
+pub use self::files::{load_each, load_each_or};
 pub use self::list::{DEFAULT_PAGE_SIZE, ListFilter, fold_pages, items_of, list, list_failure, query};
 pub use self::object::{FetchedObject, ObjectSelection, fetch};
 pub use self::selector::Selector;

@@ -22,7 +22,7 @@ use crate::errors::{self, with_source};
 use crate::mutate::{self, DryRun};
 use crate::print::printer::without_managed_fields;
 use crate::print::yaml;
-use crate::select::{self, FetchedObject, Selector};
+use crate::select::{FetchedObject, Selector};
 use crate::{last_applied, three_way};
 
 /// The number of attempts to preview an object that other clients are changing.
@@ -95,7 +95,7 @@ async fn run_diff(session: &Session, args: &Args) -> anyhow::Result<bool> {
 
 async fn write_all(session: &Session, args: &Args, root: &Path) -> anyhow::Result<()> {
     let labels = args.selector.as_deref().and_then(Selector::labels);
-    let (loaded, failures) = select::load_each(&args.files, labels.as_ref())?;
+    let (loaded, failures) = args.pruning.load(session, &args.files, labels.as_ref()).await?;
     errors::aggregate(failures)?;
     let discovery = session.discovery().await?;
     let prunable = args.pruning.resources(&discovery)?;

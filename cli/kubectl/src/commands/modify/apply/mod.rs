@@ -26,7 +26,7 @@ use crate::errors;
 use crate::mutate::{DryRun, DryRunArgs, RecordArgs, Report, ValidateArgs};
 use crate::print::OutputArgs;
 use crate::print::printer::list_of;
-use crate::select::{self, FetchedObject, Selector};
+use crate::select::{FetchedObject, Selector};
 
 /// Arguments of `apply`.
 #[derive(clap::Args, Debug)]
@@ -260,7 +260,7 @@ pub async fn run(session: &Session, args: Args) -> anyhow::Result<()> {
 
 /// Returns at least one object to apply, and the errors of the others.
 async fn load(session: &Session, args: &Args) -> anyhow::Result<(Vec<FetchedObject>, Vec<anyhow::Error>)> {
-    let (loaded, mut failures) = select::load_each(&args.files, args.labels().as_ref())?;
+    let (loaded, mut failures) = args.pruning.load(session, &args.files, args.labels().as_ref()).await?;
     let mut targets = Vec::new();
     for manifest in loaded {
         let discovery = session.discovery().await?;

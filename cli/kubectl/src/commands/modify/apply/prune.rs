@@ -10,6 +10,7 @@ use trierarch_console::output::note;
 use trierarch_session::Session;
 use trierarch_session::bool_flag::BoolFlag as _;
 use trierarch_session::discovery::{Discovery, Resource};
+use trierarch_session::manifest::{FileArgs, Loaded};
 
 use crate::deletion::Deletion;
 use crate::errors::{self, with_source};
@@ -48,6 +49,26 @@ pub struct PruneArgs {
 }
 
 impl PruneArgs {
+    /// Loads the objects that have the labels. With `--prune`, documents of unknown kinds are included, so that they
+    /// cause an error: a misspelled List has no labels, and its items would be pruned.
+    pub async fn load(
+        &self,
+        session: &Session,
+        files: &FileArgs,
+        labels: Option<&Selector>,
+    ) -> anyhow::Result<(Vec<Loaded>, Vec<anyhow::Error>)> {
+        if !self.prune {
+            return select::load_each(files, labels);
+        }
+
+        let discovery = session.discovery().await?;
+        select::load_each_or(files, labels, |object| {
+            discovery
+                .by_kind(at(object, "/apiVersion"), at(object, "/kind"))
+                .is_none()
+        })
+    }
+
     /// Returns the resources to prune. There are none without `--prune`.
     pub fn resources(&self, discovery: &Discovery) -> anyhow::Result<Vec<Arc<Resource>>> {
         if !self.prune {
