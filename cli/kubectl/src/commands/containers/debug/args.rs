@@ -71,7 +71,8 @@ pub struct Args {
     /// Run the copy on the original pod's node
     #[arg(long, bool_flag(false))]
     pub(super) same_node: bool,
-    /// Comma-separated images for the copy's containers; the name * means all of them
+    /// Comma-separated images for the copy's containers; the name * means all of them. Without a debug container, the
+    /// copy keeps its labels, annotations and probes
     #[arg(long, value_name = "CONTAINER=IMAGE")]
     pub(super) set_image: Vec<String>,
     /// Let the copy's containers see each other's processes [default: true]

@@ -68,20 +68,21 @@ impl Planner<'_> {
     pub(super) fn copy(&self, pod: &Value, name: &str) -> anyhow::Result<Plan> {
         let args = self.args;
         let is_legacy = self.profile == Profile::Legacy;
+        let only_sets_images = args.image.is_none() && list_with(&pod["spec"], name).is_none();
+        let keeps_all = is_legacy || only_sets_images;
+
         let mut metadata = json!({"name": args.copy_to});
         for (field, is_kept) in [
-            ("labels", args.keep_labels && !is_legacy),
-            ("annotations", args.keep_annotations || is_legacy),
+            ("labels", only_sets_images || (args.keep_labels && !is_legacy)),
+            ("annotations", args.keep_annotations || keeps_all),
         ] {
             if is_kept && has(&pod["metadata"], field) {
                 metadata[field] = pod["metadata"][field].clone();
             }
         }
 
-        let mut spec = self.copy_spec(pod)?;
-        let list = ["containers", "initContainers"]
-            .into_iter()
-            .find(|list| items(&spec, list).any(|each| each["name"] == name));
+        let mut spec = self.copy_spec(pod, keeps_all)?;
+        let list = list_with(&spec, name);
         if list.is_none() && args.image.is_some() {
             push(&mut spec, "containers", new_container(name));
         }
@@ -106,19 +107,18 @@ impl Planner<'_> {
         })
     }
 
-    fn copy_spec(&self, pod: &Value) -> anyhow::Result<Value> {
+    fn copy_spec(&self, pod: &Value, keeps_all: bool) -> anyhow::Result<Value> {
         let args = self.args;
-        let is_legacy = self.profile == Profile::Legacy;
         let mut spec = pod["spec"].clone();
         unset(&mut spec, "ephemeralContainers");
         keep_if(args.same_node, &mut spec, "nodeName");
-        keep_if(args.keep_init_containers || is_legacy, &mut spec, "initContainers");
+        keep_if(args.keep_init_containers || keeps_all, &mut spec, "initContainers");
 
         let images = pairs(&args.set_image)?;
         for container in items_mut(&mut spec, "containers") {
-            keep_if(args.keep_liveness || is_legacy, container, "livenessProbe");
-            keep_if(args.keep_readiness || is_legacy, container, "readinessProbe");
-            keep_if(args.keep_startup || is_legacy, container, "startupProbe");
+            keep_if(args.keep_liveness || keeps_all, container, "livenessProbe");
+            keep_if(args.keep_readiness || keeps_all, container, "readinessProbe");
+            keep_if(args.keep_startup || keeps_all, container, "startupProbe");
             if let Some(image) = images.get(str_field(container, "name")).or_else(|| images.get("*")) {
                 container["image"] = json!(image);
             }
@@ -173,6 +173,13 @@ impl Planner<'_> {
     }
 }
 
+/// Returns the field of a pod's spec that lists the container.
+fn list_with(spec: &Value, name: &str) -> Option<&'static str> {
+    ["containers", "initContainers"]
+        .into_iter()
+        .find(|list| items(spec, list).any(|each| each["name"] == name))
+}
+
 fn new_container(name: &str) -> Value {
     json!({"name": name, "terminationMessagePolicy": "File"})
 }
@@ -219,15 +226,28 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_has_no_labels_probes_or_node() {
-        let plan = planner(&parse("--copy-to=trial --set-image=*=web:2"))
+    fn a_copy_with_a_debug_container_has_no_labels_or_probes() {
+        let plan = planner(&parse("--copy-to=trial --image=alpine"))
             .copy(&pod(), "shell")
             .unwrap();
 
         assert_eq!(plan.body["metadata"], json!({"name": "trial"}));
         assert_eq!(
+            plan.body["spec"]["containers"][0],
+            json!({"name": "web", "image": "web:1"})
+        );
+    }
+
+    #[test]
+    fn a_copy_that_only_sets_images_keeps_its_labels_and_probes() {
+        let plan = planner(&parse("--copy-to=trial --set-image=*=web:2"))
+            .copy(&pod(), "shell")
+            .unwrap();
+
+        assert_eq!(plan.body["metadata"]["labels"], json!({"app": "web"}));
+        assert_eq!(
             plan.body["spec"],
-            json!({"containers": [{"name": "web", "image": "web:2"}]})
+            json!({"containers": [{"name": "web", "image": "web:2", "livenessProbe": {}}]})
         );
     }
 
