@@ -73,8 +73,12 @@ const REMOTE_DESTINATIONS: &[&str] = &[
 const CREATE_FILES_SCRIPT: &str = "mkdir -p /data/dir/sub /data/dir/hollow '/data/with space' /data/für /data/-dash && cd /data && echo a >dir/a && echo b >dir/sub/b && \
                     ln -s a dir/link && ln -s dir current && echo x >'with space/x y' && echo x >für/ü && echo x >-dash/-x && echo f >file";
 
-/// Creates a pod that has `tar`.
-fn prepare(world: &World) -> Result<()> {
+/// Creates the pod `box`, which has busybox, unless an earlier step has done so.
+pub(crate) fn prepare(world: &World) -> Result<()> {
+    if world.real(&["get", "pod/box"]).is_ok() {
+        return Ok(());
+    }
+
     let folder = tempfile::tempdir()?;
     std::fs::copy("/bin/busybox", folder.path().join("busybox")).context("busybox-static is needed")?;
     let file = "FROM scratch\nCOPY busybox /bin/busybox\nRUN [\"/bin/busybox\", \"--install\", \"-s\", \"/bin\"]\nCMD [\"sleep\", \"100000\"]\n";

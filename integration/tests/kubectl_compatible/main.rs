@@ -15,6 +15,7 @@ mod copies;
 mod descriptions;
 mod fallback;
 mod mistakes;
+mod running_pod;
 
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::path::PathBuf;
@@ -432,6 +433,7 @@ fn main() -> ExitCode {
             }
             copies::compare(world)
         })
+        .step("proxy_and_debug", |world| running_pod::proxy_and_debug(world))
 .step("top", |world| {
     let shape = |outcome: Outcome| Outcome { stdout: outcome.stdout.replace(char::is_numeric, ""), ..outcome };
     for line in ["top nodes", "top no --no-headers", "top pods -l nobody=here", "top pod nothing"] {
