@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::Context as _;
-use trierarch_session::search_path;
+use trierarch_session::programs;
 
 use crate::local_cluster;
 
@@ -34,7 +34,7 @@ impl Plugin {
 
 /// Lists the plugins in the order of the PATH. Directories that cannot be read are skipped, as by a shell.
 pub fn list() -> Vec<Plugin> {
-    let mut folders = search_path::folders();
+    let mut folders = programs::folders();
     let mut seen = BTreeSet::new();
     folders.retain(|folder| seen.insert(folder.clone()));
 
@@ -66,7 +66,7 @@ pub fn exec(words: &[OsString], words_min: usize) -> anyhow::Result<()> {
 
 /// Returns the call of the program whose name is `prefix` with the most leading words. The rest are its arguments.
 pub fn command(prefix: &str, words: &[OsString], words_min: usize) -> Option<Command> {
-    let (path, count) = longest_match(words, words_min, |name| search_path::find(&format!("{prefix}{name}")))?;
+    let (path, count) = longest_match(words, words_min, |name| find(&format!("{prefix}{name}")))?;
     let arguments = &words[count..];
 
     let mut command = Command::new(path);
@@ -76,6 +76,14 @@ pub fn command(prefix: &str, words: &[OsString], words_min: usize) -> Option<Com
         .envs(kubectl_path().map(|path| ("KUBECTL_PATH", path)))
         .envs(local_cluster::for_other_program(arguments).map(|path| ("KUBECONFIG", path)));
     Some(command)
+}
+
+/// Finds a plugin's file. As in kubectl and in a shell, relative entries of the PATH count.
+fn find(file_name: &str) -> Option<PathBuf> {
+    programs::folders()
+        .into_iter()
+        .map(|folder| folder.join(file_name))
+        .find(|path| programs::is_executable(path))
 }
 
 fn longest_match<T>(words: &[OsString], words_min: usize, find: impl Fn(&str) -> Option<T>) -> Option<(T, usize)> {
@@ -95,7 +103,7 @@ fn longest_match<T>(words: &[OsString], words_min: usize, find: impl Fn(&str) ->
 fn kubectl_path() -> Option<PathBuf> {
     let called_as = PathBuf::from(std::env::args_os().next()?);
     let name = called_as.to_str().filter(|_| called_as.ends_with("kubectl"));
-    std::path::absolute(search_path::find(name.unwrap_or("kubectl"))?).ok()
+    std::path::absolute(programs::find(name.unwrap_or("kubectl"))?).ok()
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use crate::globals::{Globals, kubeconfig_paths};
 use crate::in_pod::{SERVICE_ACCOUNT_DIR, is_in_pod};
 use crate::local_cluster::local_kubeconfig;
 use crate::plugin_policy::PluginPolicy;
-use crate::search_path;
+use crate::programs;
 
 /// The request timeout when `--request-timeout` is not set. A server that has not responded for this long is considered
 /// dead.
@@ -125,7 +125,7 @@ fn restrict_plugin(user: &mut kubeconfig::User, options: &ConnectOptions) -> any
     }
     let Some(plugin) = &mut user.exec else { return Ok(()) };
 
-    plugin.command = options.plugin_policy.permit(&plugin.command, search_path::find)?;
+    plugin.command = options.plugin_policy.permit(&plugin.command, programs::find)?;
     if options.reads_stdin {
         if plugin.interactive_mode == Interaction::Always {
             bail!("exec plugin cannot support interactive mode: input is used by stdin resource manifest reader");
@@ -154,7 +154,10 @@ fn apply_overrides(files: KubeConfig, globals: &Globals) -> anyhow::Result<KubeC
         .map(|entry| entry.context.clone());
     if context.is_none() && !context_name.is_empty() {
         match &globals.context {
-            Some(name) => bail!("context was not found for specified context: {name}"),
+            // Depending on the command, kubectl prints either wording, and scripts match both.
+            Some(name) => {
+                bail!("context {name:?} does not exist (context was not found for specified context: {name})")
+            }
             None if globals.server.is_none() => bail!("current-context: {context_name:?} does not exist"),
             None => {}
         }
@@ -163,7 +166,9 @@ fn apply_overrides(files: KubeConfig, globals: &Globals) -> anyhow::Result<KubeC
     let cluster_name = globals.cluster.clone().unwrap_or(context.cluster);
     let mut cluster = match files.clusters.iter().find(|entry| entry.name == cluster_name) {
         Some(entry) => entry.cluster.clone(),
-        None if globals.cluster.is_some() => bail!("no server found for cluster {cluster_name:?}"),
+        None if globals.cluster.is_some() => {
+            bail!("cluster {cluster_name:?} does not exist (no server found for cluster {cluster_name:?})")
+        }
         None => kubeconfig::Cluster::default(),
     };
     let user_name = globals.user.last().cloned().unwrap_or(context.user);
@@ -377,7 +382,7 @@ mod tests {
             apply_overrides(files(), &context)
                 .expect_err("no such context")
                 .to_string(),
-            "context was not found for specified context: zzz"
+            "context \"zzz\" does not exist (context was not found for specified context: zzz)"
         );
         let user = Globals {
             user: vec!["zzz".to_owned()],

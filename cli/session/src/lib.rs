@@ -35,8 +35,6 @@ pub mod plugin_policy;
 #[doc(hidden)]
 pub mod programs;
 mod request_log;
-#[doc(hidden)]
-pub mod search_path;
 mod session;
 mod sources;
 

@@ -37,12 +37,25 @@ pub(crate) fn next_untried(name: &str) -> anyhow::Result<Option<Command>> {
 /// Returns the executable files of this name, in the order of the PATH.
 pub fn on_path(name: &str) -> Vec<PathBuf> {
     // A relative entry would run a file from the current directory, which may be someone else's repository.
-    paths_in("PATH")
+    folders()
         .into_iter()
         .filter(|folder| folder.is_absolute())
         .map(|folder| folder.join(name))
         .filter(|path| is_executable(path))
         .collect()
+}
+
+/// Returns the first of [`on_path`]. A name with a slash is a path, and is not searched for.
+pub fn find(name: &str) -> Option<PathBuf> {
+    if name.contains('/') {
+        return is_executable(Path::new(name)).then(|| name.into());
+    }
+    on_path(name).into_iter().next()
+}
+
+/// Returns all entries of the PATH, including relative ones.
+pub fn folders() -> Vec<PathBuf> {
+    paths_in("PATH")
 }
 
 /// Returns whether the path is a regular file with an execute permission.

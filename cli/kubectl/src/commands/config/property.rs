@@ -71,9 +71,19 @@ pub fn set(paths: &[PathBuf], path: &str, text: Option<&str>, is_raw: bool) -> a
         _ => bail!("unable to parse {path}: expected a path such as current-context or contexts.NAME.FIELD"),
     };
 
-    let (name, fields) = split_name(&steps[1..], known);
+    let (mut name, mut fields) = split_name(&steps[1..], known);
     ensure!(!name.is_empty(), "you must specify a non-empty {kind} name");
     let merged = config::merge_raw(paths)?;
+
+    // An unknown field cannot be set, but a file may have one that is to be removed.
+    if value.is_none()
+        && entry(&merged, section, &name).is_none()
+        && let [_, parts @ .., field] = steps.as_slice()
+    {
+        name = parts.join(".");
+        fields = vec![*field];
+    }
+
     match (entry(&merged, section, &name), fields.first(), &value) {
         (None, _, None) => Ok(()),
         (Some(_), None, None) => remove(paths, &merged, section, kind, &name),
@@ -191,6 +201,19 @@ mod tests {
         set(&paths, "contexts.a", None, false).expect("removed");
         assert!(entry(&config::merge_raw(&paths).expect("readable"), "contexts", "a").is_none());
         assert!(set(&paths, "nope", Some("x"), false).is_err());
+    }
+
+    #[test]
+    fn an_unknown_field_can_be_removed() {
+        let folder = tempfile::tempdir().unwrap();
+        let paths = [folder.path().join("config")];
+        std::fs::write(&paths[0], "users: [{name: a.b, user: {token: t, typo: t}}]").unwrap();
+
+        set(&paths, "users.a.b.typo", None, false).unwrap();
+        assert_eq!(
+            config::read(&paths[0]).unwrap()["users"][0]["user"],
+            json!({"token": "t"})
+        );
     }
 
     #[test]
