@@ -1,6 +1,7 @@
-//! `--raw` of the commands that write: sends a file unchanged to an API path.
+//! `--raw`: reads an API path, or sends a file to it unchanged.
 
 use anyhow::{Context as _, bail, ensure};
+use futures::StreamExt as _;
 use trierarch_client::Request;
 use trierarch_console::output::emit_bytes;
 use trierarch_console::text_file;
@@ -41,4 +42,32 @@ pub async fn send(
         ..Request::get(path)
     };
     emit_bytes(&session.send(request).await?.body)
+}
+
+/// Prints a response as it arrives, because that of a watch or a followed log may never end.
+///
+/// # Errors
+/// Returns an error if the request fails.
+pub async fn get(session: &Session, path: &str) -> anyhow::Result<()> {
+    if !may_stream(path) {
+        return emit_bytes(&session.send(Request::get(path)).await?.body);
+    }
+    let request = Request {
+        timeout: session.request_timeout(),
+        ..Request::get(path)
+    };
+    let mut body = session.stream(request).await?;
+    while let Some(chunk) = body.next().await {
+        emit_bytes(&chunk?)?;
+    }
+    Ok(())
+}
+
+/// Returns whether the response to a raw request may be a stream.
+fn may_stream(target: &str) -> bool {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
+    let mut parameters = query.split('&').filter_map(|parameter| parameter.split('=').next());
+    path.starts_with("/raft/v1/events")
+        || path.split('/').any(|segment| matches!(segment, "watch" | "proxy"))
+        || parameters.any(|name| matches!(name, "watch" | "follow"))
 }

@@ -1,12 +1,8 @@
 //! `events`: lists events in the order of their last occurrence, or follows them.
 
-use std::pin::pin;
-
-use anyhow::{Context as _, bail, ensure};
-use futures::StreamExt as _;
+use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
 use serde_json::{Value, json};
-use trierarch_client::{Request, watch};
 use trierarch_console::clock;
 use trierarch_console::output::{emit, note};
 use trierarch_console::terminal::escaped;
@@ -167,30 +163,11 @@ async fn object_selector(session: &Session, object: &str) -> anyhow::Result<Stri
 
 /// Prints the existing events and then new ones, until the server or `--request-timeout` ends the watch.
 async fn follow(session: &Session, url: String, args: &Args, printer: Option<&Printer>) -> anyhow::Result<()> {
-    // The timer starts before the request's own, so that the end of the watch is not reported as a failure.
-    let limit = session.request_timeout();
-    let timer = limit.map(tokio::time::sleep);
-    let end = async move {
-        match timer {
-            Some(timer) => timer.await,
-            None => std::future::pending().await,
-        }
-    };
-    let request = Request {
-        timeout: limit,
-        ..Request::get(url)
-    };
-    let mut lines = pin!(watch::lines(session.stream(request).await?).take_until(end));
-
     let mut table = EventTable::new(args.all_namespaces, args.no_headers);
     let mut is_first = true;
-    while let Some(line) = lines.next().await {
-        let change: Value = serde_json::from_slice(&line?)?;
-        let event = &change["object"];
-        match text(&change["type"]) {
-            "ERROR" => bail!("the watch of events failed: {}", text(&event["message"])),
-            "ADDED" | "MODIFIED" if args.shows(event) => {}
-            _ => continue,
+    select::follow(session, url, None, |change, event| {
+        if change == "DELETED" || !args.shows(event) {
+            return Ok(());
         }
 
         if !is_first && matches!(printer, Some(Printer::Yaml)) {
@@ -201,8 +178,9 @@ async fn follow(session: &Session, url: String, args: &Args, printer: Option<&Pr
             None => table.format(std::slice::from_ref(event), clock::now()),
         })?;
         is_first = false;
-    }
-    Ok(())
+        Ok(())
+    })
+    .await
 }
 
 fn last_seen(event: &Value) -> Option<Timestamp> {
