@@ -8,6 +8,7 @@ use trierarch_primitives::ip::url_host;
 
 use super::parts::{self, display_text, number, text, time};
 use super::storage::source::{self, Holder};
+use crate::mutate::CHANGE_CAUSE_ANNOTATION;
 
 /// Describes a pod, without its events.
 pub fn describe(pod: &Value, now: Timestamp) -> String {
@@ -171,7 +172,7 @@ pub fn template_lines(template: &Value) -> String {
 pub fn template(template: &Value, cause: Option<&str>) -> String {
     let mut template = template.clone();
     if let Some(cause) = cause {
-        template["metadata"]["annotations"]["kubernetes.io/change-cause"] = Value::String(cause.to_owned());
+        template["metadata"]["annotations"][CHANGE_CAUSE_ANNOTATION] = Value::String(cause.to_owned());
     }
     template_lines(&template) + "\n"
 }

@@ -9,14 +9,13 @@ use trierarch_console::terminal::escaped;
 use trierarch_session::Session;
 
 use crate::commands::create::values::non_empty;
-use crate::mutate::{self, DryRun, Report};
+use crate::mutate::{self, CHANGE_CAUSE_ANNOTATION, DryRun, Report};
 use crate::print::OutputArgs;
 use crate::select::{self, FetchedObject, ListFilter, Selector};
 use crate::{last_applied, pods};
 
 /// The annotation that has the revision number of a Deployment or ReplicaSet.
 pub const REVISION_ANNOTATION: &str = "deployment.kubernetes.io/revision";
-const CHANGE_CAUSE_ANNOTATION: &str = "kubernetes.io/change-cause";
 
 /// One version of a workload's pod template.
 struct Revision {
