@@ -38,6 +38,7 @@ Examples:
   trierarch undo namespace/shop --to-time 10m   take back all changes of the last ten minutes
   trierarch history cm/settings                 list the versions of an object
   trierarch undo cm/settings --to-revision 812  restore one of them")]
+#[command(mut_arg("kustomize", |flag| flag.hide(true)))]
 pub struct Args {
     /// Objects as TYPE/NAME... or TYPE NAME..., or an ID from trierarch changes
     #[arg(
