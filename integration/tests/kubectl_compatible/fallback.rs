@@ -35,7 +35,12 @@ pub(crate) fn check(world: &mut World) -> Result<()> {
         "{alone:?}"
     );
 
+    let unbuilt = run(&mut ours("kustomize"))?;
+    ensure!(text(&unbuilt.stderr).contains("needs Kustomize"), "{unbuilt:?}");
+
     for (name, line, expected) in [
+        ("kustomize", "kustomize --enable-helm", "build --enable-helm -- ."),
+        ("kubectl", "kustomize base -o out", "kustomize --output=out -- base"),
         ("kubectl", "get --newer", "get --newer"),
         ("kubectl-db-back_up", "db back-up now -v", "now -v"),
         ("kubectl-create-db", "create db orders", "orders"),
@@ -55,5 +60,13 @@ pub(crate) fn check(world: &mut World) -> Result<()> {
     )?;
     let applied = succeed(&mut ours("apply -k . --dry-run=server"))?;
     ensure!(applied.contains("configmap/generated-"), "{applied}");
+
+    // A separate Kustomize has priority over the real kubectl, and its failure ends the command.
+    symlink("/bin/false", real.join("kustomize"))?;
+    let failed = run(&mut ours("apply -k . --dry-run=server"))?;
+    ensure!(
+        !failed.status.success() && text(&failed.stderr).contains("cannot build the kustomization"),
+        "{failed:?}"
+    );
     Ok(())
 }

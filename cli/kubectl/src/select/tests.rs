@@ -150,3 +150,38 @@ fn a_name_addresses_one_object_or_is_refused() {
         ["/api/v1/namespaces/shop/pods/x%3Fy"]
     );
 }
+
+#[test]
+fn local_targets_come_from_the_files_alone() {
+    let folder = tempfile::tempdir().unwrap();
+    for (name, text) in [
+        (
+            "a.yml",
+            "{apiVersion: x/v1, kind: Toy, metadata: {name: a, labels: {k: v}}}",
+        ),
+        ("b.yml", "kind: ["),
+        ("c.yml", "{apiVersion: v1, kind: Pod, metadata: {name: c}}"),
+    ] {
+        std::fs::write(folder.path().join(name), text).unwrap();
+    }
+    let files = FileArgs {
+        filename: vec![folder.path().display().to_string()],
+        ..FileArgs::default()
+    };
+    let filter = ListFilter {
+        labels: Selector::labels("k=v"),
+        ..ListFilter::default()
+    };
+
+    let (found, failures) = Targets::new(&[], &files, &filter).find_offline().unwrap();
+    assert_eq!((found.len(), failures.len()), (1, 1));
+    assert_eq!(found[0].resource.kind_name(), "toy.x");
+    assert_eq!(found[0].namespace, None);
+
+    assert!(
+        Targets::new(&["pod/c".to_owned()], &files, &filter)
+            .find_offline()
+            .is_err()
+    );
+    assert!(Targets::new(&[], &FileArgs::default(), &filter).find_offline().is_err());
+}
