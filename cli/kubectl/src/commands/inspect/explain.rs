@@ -226,15 +226,14 @@ fn explain(schemas: &Value, root: &Value, fields: &[&str], depth_max: Option<usi
     } else {
         "\nDESCRIPTION:\n"
     });
-    let description = if description.is_empty() {
-        "<empty>".to_owned()
+    if description.is_empty() {
+        text.push_str("    <empty>\n");
     } else {
-        description
-    };
-    for paragraph in description.split('\n') {
-        text.push_str(&wrap_paragraph(paragraph, 4));
+        for paragraph in description.split('\n') {
+            text.push_str(&wrap_paragraph(paragraph, 4));
+        }
+        text.push_str("    \n");
     }
-    text.push_str("    \n");
     let target = element_schema(schemas, current);
     if let Some(properties) = target["properties"].as_object() {
         text.push_str("FIELDS:\n");
