@@ -31,8 +31,9 @@ pub enum Action {
 /// Arguments of `apply set-last-applied`.
 #[derive(clap::Args, Debug)]
 pub struct SetArgs {
-    #[command(flatten)]
-    files: FileArgs,
+    /// A file, a directory, a URL, or - for standard input (may be repeated)
+    #[arg(short, long, value_name = "FILE")]
+    filename: Vec<String>,
     #[command(flatten)]
     output: OutputArgs,
     #[command(flatten)]
@@ -72,10 +73,14 @@ pub async fn run(session: &Session, action: &Action) -> anyhow::Result<()> {
 async fn set(session: &Session, args: &SetArgs) -> anyhow::Result<()> {
     let dry_run = args.dry_run.parse()?;
     let report = Report::new(&args.output, dry_run)?;
-    ensure!(!args.files.is_empty(), "must specify one of -f and -k");
+    ensure!(!args.filename.is_empty(), "must specify -f");
+    let files = FileArgs {
+        filename: args.filename.clone(),
+        ..FileArgs::default()
+    };
 
     let mut changed = Vec::new();
-    for target in select::manifests(session, &args.files).await? {
+    for target in select::manifests(session, &files).await? {
         let live = session.get(&target.path()).await?;
         ensure!(
             args.create_annotation || last_applied::text(&live).is_some(),
