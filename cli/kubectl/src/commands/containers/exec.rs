@@ -16,7 +16,8 @@ use crate::remote::{self, RemoteRequest, Sink, StdioSink};
 use crate::{errors, named, pods};
 
 const NO_TERMINAL: &str = "Unable to use a TTY - input is not a terminal or the right kind of file";
-const PROMPT_HINT: &str = "If you don't see a command prompt, try pressing enter.";
+const PROMPT_HINT: &str = "Whatever this session shows, including passwords, is also written to the container's log.\n\
+                           If you don't see a command prompt, try pressing enter.";
 
 /// Arguments of `exec`.
 #[derive(clap::Args, Debug)]
