@@ -57,9 +57,21 @@ async fn another_snapshot_follows_if_the_log_exceeds_its_limit_during_a_snapshot
     cluster.close_all().await;
 }
 
+/// On a busy host, the followers can be silent for so long that the leader gives up a write.
+async fn write_with_retries(store: &Store, txn: Txn) -> Revision {
+    let deadline = clock::deadline(TIMEOUT);
+    loop {
+        match store.txn(txn.clone(), TIMEOUT).await {
+            Ok(committed) => return revision(committed),
+            Err(error) => assert!(clock::now() < deadline, "{error}"),
+        }
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
+}
+
 #[tokio::test]
 async fn compactions_are_proposed_while_earlier_ones_are_uncommitted() {
-    const WRITES: u64 = 3_000;
+    const BATCHES: u64 = 30;
     const HISTORY_BYTES: usize = 900 << 10;
     let cluster = Cluster::start_with(3, |config| {
         // Delayed responses must not cause an election.
@@ -70,21 +82,27 @@ async fn compactions_are_proposed_while_earlier_ones_are_uncommitted() {
     let leader = cluster.leader().await;
     let store = cluster.store(leader);
 
-    let writes = (0..WRITES).map(|number| store.txn(put(&format!("n/{number:04}"), "v"), TIMEOUT));
-    let committed = futures::future::try_join_all(writes).await.unwrap();
-    let last = committed.into_iter().map(revision).max().unwrap();
-    assert!(store.core().shared.compacted() <= last - WRITES);
+    let mut last = 0;
+    for batch in 0..BATCHES {
+        let ops = (0..100).flat_map(|number| put(&format!("n/{batch}/{number}"), "v").ops);
+        let txn = Txn {
+            ops: ops.collect(),
+            ..put("", "")
+        };
+        last = write_with_retries(store, txn).await;
+    }
+    assert!(store.core().shared.compacted() <= last - BATCHES);
 
-    // The delay is longer than it takes to propose three compactions.
+    // A round trip takes longer than proposing three compactions, but stays below the timeouts between members.
     let slow = Fault {
-        delay_ms: Some(1_000),
+        delay_ms: Some(200),
         ..Fault::new(FaultKind::Delay, TIMEOUT)
     };
     store.begin_fault(slow, "a test").await.unwrap();
 
     // This write makes all the others due at once, however long they took.
     let large = put("large", &"x".repeat(HISTORY_BYTES));
-    store.txn(large, TIMEOUT).await.unwrap();
+    write_with_retries(store, large).await;
     until("three compactions are in flight at once", || {
         let status = store.status();
         let committed = status
